@@ -25,7 +25,7 @@ class CalendarMethods(Connection):
         return dict(self.put(_path(name), dict(fields), query={"dry_run": 1} if dry_run else None))
 
     def read_days(self, text: str, *, date_order: str | None = None) -> Json:
-        """Return the `days` in typed lines, CSV or iCalendar, the `coming` ones with their names, and `warnings`."""
+        """Return the `days` in typed lines, CSV or iCalendar, and the `coming` ones with their names."""
         return dict(self.post("/schedules/days", {"text": text, "date_order": date_order}, is_repeatable=False))
 
     def delete_calendar(self, name: str) -> None:

@@ -190,7 +190,7 @@ class FoundDaysSchema(Schema):
 
     days = fields.List(fields.Date(), metadata={"description": "The days in order, for `closed` or `open`."})
     coming = fields.List(fields.Nested(NamedDaySchema), metadata={"description": "The days from today on, in order."})
-    warnings = fields.List(fields.String(), metadata={"description": "The parts that were left out or are doubtful."})
+    warnings = fields.List(fields.String(), metadata={"description": "Always empty. A doubtful line is refused."})
 
 
 class SpecialDaySchema(Schema):

@@ -3,7 +3,7 @@
 import calendar as gregorian
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import date
 from typing import Any, BinaryIO, cast
@@ -132,9 +132,8 @@ def _save(existing: str | None) -> flask.Response:
         "categories": re.findall(r"[^\s,;]+", form.get("categories", "")) or None,
         "weekend": form.getlist("weekend") if form.get("own_weekend") else None,
     }
-    notes: list[str] = []
     try:
-        lists, notes = _read_days(typed)
+        lists = _read_days(typed)
         days = {field: sorted(map(str, found.days)) for field, found in lists.items()}
         digest = hashlib.sha256(repr(days).encode()).hexdigest()
         # a request without this field does not come from the page, so nobody would see the days
@@ -142,12 +141,11 @@ def _save(existing: str | None) -> flask.Response:
         is_dry = is_unseen or "preview" in form
         saved = _write(given | days, is_new=existing is None, is_dry=is_dry)
     except errors.Invalid as exc:
-        return _form(existing, typed, _by_field(exc.errors), notes=notes)
+        return _form(existing, typed, _by_field(exc.errors))
     if is_dry:
-        notes += saved["warnings"]
-        return _form(existing, typed | {"seen_days": digest}, preview=saved | {"lists": lists}, notes=notes)
+        return _form(existing, typed | {"seen_days": digest}, preview=saved | {"lists": lists})
     address = flask.url_for("ui.show_calendar", name=saved["name"])
-    sentences = [f"Calendar {saved['name']} saved.", *_effect(saved), *notes]
+    sentences = [f"Calendar {saved['name']} saved.", *_effect(saved)]
     return redirect(" ".join(sentences)[:MAX_MESSAGE], address, "lasting" if sentences[1:] else "message")
 
 
@@ -158,8 +156,8 @@ def _has_only_plain_dates(typed: Mapping[str, Any]) -> bool:
     return is_plain and not flask.request.files.get("closed_file")
 
 
-def _read_days(typed: dict[str, Any]) -> tuple[dict[str, day_lists.FoundDays], list[str]]:
-    """Return the closed and open days of the form, and the warnings about them. Raise Invalid.
+def _read_days(typed: dict[str, Any]) -> dict[str, day_lists.FoundDays]:
+    """Return the closed and open days of the form. Raise Invalid.
 
     The days of a file join the typed ones, because a browser does not send it again after an error or a preview.
     """
@@ -172,24 +170,21 @@ def _read_days(typed: dict[str, Any]) -> tuple[dict[str, day_lists.FoundDays], l
             message = f"This file cannot be read: {exc}. Choose CSV or .ics."
             raise errors.Invalid(errors={"closed_file": [message]}) from exc
     order = typed.get("date_order") if typed.get("date_order") in day_lists.ORDERS else None
-    lists, notes, problems = {}, [], {}
+    lists, problems = {}, {}
     for field, text in texts.items():
         try:
-            found = day_lists.read(text, clock.now().date(), order)
+            lists[field] = day_lists.read(text, clock.now().date(), order)
         except errors.Invalid as exc:
             problems[field] = [exc.message]
-            continue
-        lists[field] = found
-        notes += found.warnings
     if "closed_file" in lists and not lists["closed_file"].days:
-        problems["closed_file"] = ["This file is empty."]
+        problems["closed_file"] = ["This file has no days."]
     if problems:
         raise errors.Invalid(errors=problems)
     if in_file := lists.pop("closed_file", None):
         lists["closed"].days |= in_file.days
         named = sorted(lists["closed"].days.items())
         typed["closed"] = "\n".join(f"{day} # {name}" if name else str(day) for day, name in named)
-    return lists, notes
+    return lists
 
 
 def _write(given: dict[str, Any], *, is_new: bool, is_dry: bool) -> dict[str, Any]:
@@ -224,7 +219,6 @@ def _form(
     typed: Mapping[str, Any],
     problems: Mapping[str, list[str]] | None = None,
     preview: Mapping[str, Any] | None = None,
-    notes: Sequence[str] = (),
 ) -> flask.Response:
     return page(
         "calendar_form",
@@ -233,7 +227,6 @@ def _form(
         typed=typed,
         problems=problems or {},
         preview=preview,
-        notes=notes,
         places=calendar_days.places(),
         weekdays=calendar_days.WEEKDAYS,
     )

@@ -1,5 +1,6 @@
 """Reads lists of days as people save them: typed lines, tables in CSV, and iCalendar files."""
 
+import re
 from datetime import date
 
 from app import errors
@@ -20,7 +21,6 @@ def read(text: str, today: date, order: str | None = None) -> FoundDays:
         events.read(text, found)
     else:
         lines.read(text, found, order)
-    if not found.days and found.warnings:
-        raise errors.Invalid(f"No day was found. {' '.join(found.warnings)}")
-    found.warn_of_long_runs()
+    if not found.days and re.search(r"(?m)^[^#\n]*\d", text):
+        raise errors.Invalid("No day was found. Working days, past repetitions and parts of days do not count.")
     return found

@@ -1,13 +1,10 @@
 """The entries of a list of days: its lines, or the rows of its table."""
 
 import re
-from collections.abc import Sequence
 from typing import NamedTuple
 
+from app import errors
 from app.schedules.day_lists.found_days import quoted
-from app.schedules.day_lists.written_dates import Written
-
-NO_DATE = "Lines without a date such as 2027-12-24 were left out"
 
 _COMMENT = re.compile(r"(?:^| )(?:#|//)")
 
@@ -17,16 +14,14 @@ class Entry(NamedTuple):
 
     line: int
     text: str
-    dates: Sequence[Written] = ()
     label: str = ""
-    """The name and the notes in other cells of a row."""
+    """The name in other cells of a row."""
     comment: str = ""
     ends_before: bool = False
     """Whether a range ends at the midnight before its last date, as in the exports of Outlook."""
 
-    def __str__(self) -> str:
-        """Return its place for a message."""
-        return f"line {self.line} {quoted(f'{self.text} {self.label}')}"
+    def refusal(self, reason: object) -> errors.Invalid:
+        return errors.Invalid(f"Line {self.line} {quoted(f'{self.text} {self.label}')}: {reason}.")
 
 
 def split_comment(line: str) -> tuple[str, str]:

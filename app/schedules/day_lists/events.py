@@ -1,6 +1,5 @@
 """Reads the days of the events in an iCalendar file."""
 
-import contextlib
 import functools
 import itertools
 import re
@@ -13,32 +12,25 @@ import icalendar
 from app import errors, schedules
 from app.schedules.day_lists import labels
 from app.schedules.day_lists.found_days import (
-    FEW_DAYS,
     FIRST_YEAR,
     FUTURE_YEARS,
     LAST_YEAR,
     MAX_DAYS,
-    TOO_EARLY,
+    MAX_RANGE,
     TOO_MANY,
     FoundDays,
     quoted,
-    sentence,
 )
 
 MAX_RULES = 200
 """The number of repeated events in a file, because each takes some milliseconds."""
 
-_FAILED_RULE_WORK = 1_000
-"""The days that an unreadable rule counts as, because the search for its first day may have covered decades."""
-
 _EARLIEST_MIDNIGHT = time(11)
 """Midnight of the next day in New Zealand, in UTC."""
 
-_MONTHLY = re.compile(r"RRULE:FREQ=MONTHLY(?:;BYDAY=(-?[1-4][A-Z]{2})|;BYMONTHDAY=(\d+))?\r?\n(?![ \t])")
-_FEWEST_MONTHS = 7
-"""The months of a year that have every day up to the 31st."""
+_LONGEST_APPOINTMENT = timedelta(hours=6)
+"""A longer event within one day may mean the whole working day."""
 
-_ODD = "Odd events were left out"
 _RULE_TIME = 0.25
 _DAY = timedelta(days=1)
 _HALF_DAY = timedelta(hours=12)
@@ -47,60 +39,34 @@ _ALL_DAY_FLAGS = ("X-MICROSOFT-CDO-ALLDAYEVENT", "X-MICROSOFT-MSNCALENDAR-ALLDAY
 
 
 class _OddEventError(Exception):
-    """An event cannot be read. The message continues a sentence that starts with the event."""
+    """An event cannot be read, or has two readings. The message continues a sentence that starts with the event."""
 
 
 def read(text: str, found: FoundDays) -> None:
     """Add the days that events cover as a whole. Raise Invalid."""
-    _check_limit(text, found.today)
+    # the library needs seconds for so many
+    if text.upper().count("BEGIN:VEVENT") > MAX_DAYS:
+        raise errors.Invalid(TOO_MANY)
     events = _parse(text)
     if not events:
         raise errors.Invalid("This iCalendar file has no events.")
+    if sum(len(_values(event, "RRULE")) for event in events) > MAX_RULES:
+        raise errors.Invalid(f"This file has more than {MAX_RULES} repeated events. Export only the closed days.")
     replaced: dict[str, list[date]] = {}
     # an event with RECURRENCE-ID replaces one repetition of another, so it is read first
     for event in sorted(events, key=lambda event: "RECURRENCE-ID" not in event):
         uid = str(event.get("UID", ""))
-        place = f"event {quoted(str(event.get('SUMMARY') or uid))}"
+        place = f"Event {quoted(str(event.get('SUMMARY') or uid))}"
         try:
             if "RECURRENCE-ID" in event:
                 replaced.setdefault(uid, []).append(event["RECURRENCE-ID"].dt)
-                _add(event, place, [], found)
+                _add(event, [], found)
             else:
-                _add(event, place, replaced.get(uid, []), found)
+                _add(event, replaced.get(uid, []), found)
         except _OddEventError as exc:
-            found.warn(_ODD, f"{sentence(place)} {exc}")
-        except (ValueError, TypeError, AttributeError, KeyError, OverflowError):
-            found.warn(_ODD, f"{sentence(place)} has no valid start, end or repetition")
-
-
-def _check_limit(text: str, today: date) -> None:
-    """Raise Invalid if the plain events alone exceed the limit, because the library needs seconds for so many."""
-    plain, rules = FoundDays(today=today), 0
-    monthly: list[tuple[str, int]] = []
-    for part in text.upper().split("BEGIN:VEVENT")[1:]:
-        event = part.partition("END:VEVENT")[0]
-        rules += len(re.findall(r"RRULE(?:;.{0,99})?:\w", event))
-        if rules > MAX_RULES:
-            raise errors.Invalid(f"This file has more than {MAX_RULES} repeated events. Export only the closed days.")
-        start = re.search(r"DTSTART[^:]{0,99}:(\d{8}(T\d{6})?)", event)
-        if not start or "STATUS:CANCELLED" in event:
-            continue
-        if not start[2] and "EXDATE" not in event and (rule := _MONTHLY.search(event)):
-            years = today.year + FUTURE_YEARS - max(today.year - 1, int(start[1][:4]))
-            day_of_month = rule[1] or rule[2] or start[1][6:]
-            monthly.append((day_of_month.lstrip("0"), max(0, years) * _FEWEST_MONTHS))
-        if "RRULE" in event or "EXDATE" in event:
-            continue
-        with contextlib.suppress(ValueError, OverflowError):  # the reader reports these events
-            first = datetime.fromisoformat(start[1])
-            days = int(first.time() == time())
-            if end := re.search(r"DTEND[^:]{0,99}:(\d{8}(T\d{6})?)", event):
-                days = (datetime.fromisoformat(end[1]) - first + _DAY - _SHORTEST_DAY).days or int(not start[2])
-            elif duration := re.search(r"DURATION:P(?:(\d+)W)?(?:(\d+)D)?", event):
-                days = 7 * int(duration[1] or 0) + int(duration[2] or 0)
-            plain.add("", first.date(), first.date() + (days - 1) * _DAY)
-    if sum(dict(monthly).values()) > FEW_DAYS:  # of the ordinary rules, these take longest to reach the limit
-        plain.count(sum(repetitions for _, repetitions in monthly))
+            raise errors.Invalid(f"{place} {exc}.") from exc
+        except (ValueError, TypeError, AttributeError, KeyError, OverflowError) as exc:
+            raise errors.Invalid(f"{place} has no valid start, end or repetition. Correct or remove it.") from exc
 
 
 def _parse(text: str) -> list[Any]:
@@ -121,24 +87,30 @@ def _parse(text: str) -> list[Any]:
     return [event for calendar in calendars for event in calendar.walk("VEVENT")]
 
 
-def _add(event: Any, place: str, replaced: list[date], found: FoundDays) -> None:
+def _add(event: Any, replaced: list[date], found: FoundDays) -> None:
     if str(event.get("STATUS", "")).upper() == "CANCELLED":
-        found.warn("Cancelled events were left out", place)
         return
     start = event["DTSTART"].dt
     covered = _covered_days(event, start)
     if covered is None:
-        found.warn("Events that are shorter than a day were left out", place)
         return
     first, last = covered
     name = labels.name(str(event.get("SUMMARY", "")))
+    kinds = [categories.to_ical().decode() for categories in _values(event, "CATEGORIES")]
+    kinds += str(event.get("DESCRIPTION", "")).split()[:1]
+    if labels.WORKING_DAY.search(name) or re.search("(?i)observance|gedenktag", " ".join(kinds)):
+        raise _OddEventError("may be an observance or a working day. Export only the closed days, or rename it")
+    if "EXRULE" in event or any("RANGE" in value.params for value in _values(event, "RECURRENCE-ID")):
+        raise _OddEventError("changes several repetitions at once. Export them as single events")
+    # a repetition that began last year may last into this one
+    since = date(found.today.year, 1, 1) - min(last - _date_of(start), MAX_RANGE)
     excluded = {_date_of(value, start) for value in (*replaced, *_listed(event, "EXDATE"))}
     rules = _values(event, "RRULE")
     days = [_date_of(value, start) for value in _listed(event, "RDATE")]
-    if not rules or start.year >= found.today.year:  # it counts even if no rule matches it
+    if not rules or _date_of(start) >= since:  # it counts even if no rule matches it
         days.append(_date_of(start))
     for rule in rules:
-        repetitions = _repetitions(rule, start, place, found)
+        repetitions = _repetitions(rule, start, since, found)
         found.count(len(repetitions) - len(set(repetitions)), repeated=len(excluded.intersection(repetitions)))
         days += repetitions
         if len(days) > MAX_DAYS:
@@ -146,23 +118,11 @@ def _add(event: Any, place: str, replaced: list[date], found: FoundDays) -> None
     for day in sorted(set(days) - excluded):
         shift = day - _date_of(start)
         try:
-            added = found.add(place, first + shift, last + shift, name)
+            added = found.add(first + shift, last + shift, name)
         except ValueError as exc:
-            raise _OddEventError(f"on {day} ({exc})") from exc
+            raise _OddEventError(f"on {day}: {exc}") from exc
         if rules and not added:  # a few bytes can repeat known days thousands of times
             found.count(repeated=1)
-    _warn_of_doubts(event, name, place, found)
-
-
-def _warn_of_doubts(event: Any, name: str, place: str, found: FoundDays) -> None:
-    kinds = [categories.to_ical().decode() for categories in _values(event, "CATEGORIES")]
-    kinds += str(event.get("DESCRIPTION", "")).split()[:1]
-    if doubt := labels.doubt(name, " ".join(kinds)):
-        found.warn(doubt, place)
-    if any(_is_earliest_midnight(event[bound].dt) for bound in ("DTSTART", "DTEND") if bound in event):
-        found.warn("11:00 UTC was read as the next midnight, as in New Zealand's summer", place)
-    if "EXRULE" in event or any("RANGE" in value.params for value in _values(event, "RECURRENCE-ID")):
-        found.warn("Changes to several repetitions at once were not read", place)
 
 
 def _covered_days(event: Any, start: date) -> tuple[date, date] | None:
@@ -179,52 +139,48 @@ def _covered_days(event: Any, start: date) -> tuple[date, date] | None:
         return first, max(first, _day_of_midnight(end) - _DAY)
     is_flagged = any(str(event.get(name, "")).upper() == "TRUE" for name in _ALL_DAY_FLAGS)
     is_midnight = end == start and start.time() == time()
-    return (start.date(), start.date()) if is_flagged or is_midnight else None
+    if is_flagged or is_midnight:
+        return start.date(), start.date()
+    if end - start > _LONGEST_APPOINTMENT:
+        raise _OddEventError("covers only a part of its day. Make it an all-day event, or remove it")
+    return None
 
 
 def _day_of_midnight(instant: datetime) -> date:
     """Return the day whose start a time stands for."""
-    if _is_earliest_midnight(instant):
-        return instant.date() + _DAY
+    if instant.tzname() == "UTC" and instant.time() == _EARLIEST_MIDNIGHT:
+        raise _OddEventError("has 11:00 UTC, which is the next day in New Zealand. Make it an all-day event")
     return (instant + _HALF_DAY).date()
 
 
-def _is_earliest_midnight(value: date) -> bool:
-    return isinstance(value, datetime) and value.tzname() == "UTC" and value.time() == _EARLIEST_MIDNIGHT
-
-
-def _repetitions(rule: Any, start: date, place: str, found: FoundDays) -> list[date]:
-    """Return the days on which a rule repeats an event, from this year on."""
+def _repetitions(rule: Any, start: date, since: date, found: FoundDays) -> list[date]:
+    """Return the days from `since` on, on which a rule repeats an event."""
     year = found.today.year
     parts: Any = icalendar.vRecur(rule)
     until = parts.pop("UNTIL", [date(year + FUTURE_YEARS, 12, 31)])[0]
     last = min(_last_start(until, start), date(year + FUTURE_YEARS, 12, 31))
-    if last.year < FIRST_YEAR:
-        found.warn(TOO_EARLY, place)
-    if last.year < year:
+    if last < since:
         return []
     text, first = parts.to_ical().decode(), _date_of(start)
     if first.year < FIRST_YEAR and _is_plain_yearly(text):  # schedules cannot start so early
         first = first.replace(year=FIRST_YEAR)
     try:
-        days = list(_days_of_rule(text, first, last, year))
+        days = list(_days_of_rule(text, first, last, since))
     except errors.Invalid as exc:
         reason = next((problems[0] for problems in exc.errors.values()), exc.message)
-        found.count(_FAILED_RULE_WORK)
-        raise _OddEventError(f"has a repetition that cannot be read ({reason.rstrip('.')})") from exc
+        raise _OddEventError(
+            f"has a repetition that cannot be read ({reason.rstrip('.')}). Correct or remove it"
+        ) from exc
     if not days:  # the past repetitions were computed to find the end
         found.count(repeated=parts.get("COUNT", [0])[0])
-    if days and days[-1] > _date_of(until) and not getattr(start, "tzinfo", None):
-        if _date_of(until) in days:  # the end fits a repetition in both meanings
-            found.warn("The end of a repetition in UTC may mean the next local day", f"{place} lacks {days[-1]}")
-            return days[:-1]
-        found.warn("The end of a repetition in UTC was read as local midnight", f"{place} includes {days[-1]}")
+    if _date_of(until) in days[:-1] and not getattr(start, "tzinfo", None):
+        raise _OddEventError(f"ends at a time in UTC, on {_date_of(until)} or {days[-1]}. Write UNTIL without a time")
     return days
 
 
 @functools.lru_cache(maxsize=8)  # a shared calendar may have the same event once for each person
-def _days_of_rule(rule: str, first: date, last: date, year: int) -> tuple[date, ...]:
-    since = datetime(year, 1, 1, tzinfo=UTC)
+def _days_of_rule(rule: str, first: date, last: date, earliest: date) -> tuple[date, ...]:
+    since = datetime.combine(earliest, time(), UTC)
     schedule = schedules.parse({"type": "rrule", "rule": rule, "starts": f"{first}T00:00:00Z"}, now=since)
     table = schedules.Timetable(task_id=schedules.NO_TASK, schedule=schedule, limit=_RULE_TIME)
     slots = table.between(since - timedelta(seconds=1), datetime.combine(last, time.max, UTC))

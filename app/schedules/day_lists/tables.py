@@ -1,162 +1,166 @@
-"""Finds the header of a table, and turns its rows into entries."""
+"""Finds the header of a table, and turns its rows into entries. A column that may change the days is refused."""
 
 import csv
-import functools
 import re
 from collections.abc import Iterator, Sequence
+from datetime import date, timedelta
 from typing import NamedTuple
 
 from app import errors
-from app.schedules.day_lists import columns, labels, written_dates
-from app.schedules.day_lists.entries import NO_DATE, Entry, split_comment
-from app.schedules.day_lists.found_days import FoundDays, quoted, sentence
+from app.schedules.day_lists import labels, written_dates
+from app.schedules.day_lists.entries import Entry, split_comment
+from app.schedules.day_lists.found_days import quoted
 
-_MIDNIGHT = re.compile(r"0?0:00(:00)?|12:00(:00)? ?AM", re.IGNORECASE)
-_DELIMITER = re.compile(r"[\t;,|]")
+Row = dict[str, str]
+
+_YES = {"1", "2", "true", "yes", "y", "ja", "wahr", "ein", "oui", "sí", "是"}
+_NO = {"0", "false", "no", "n", "nein", "falsch", "aus", "non", "否"}
+
+_SUBJECT = r"(?!moved|valid|changed|shifted)(\w+ ){0,2}"
+_START = r"(start|begin|first)\w*( ?(date|day))?|(date )?from( date)?|von|du|desde|d[ée]but|beginnt am"
+_END = r"(end\w*|last)( ?(date|day))?|(date )?(to|until|through|till)( date)?|bis|au|hasta|fin|endet am"
+_DATE = rf"{_START}|{_END}|(.+ )?(dates|fecha|data|day|tag|jour)|.*(date|datum|日付|日期|月日)( of .+)?"
+_LABEL = (
+    r"name|title|subject|summary|reason|holiday|event|occasion|description|note|comment|remark|label|grund|feiertag"
+)
+_LABEL += r"|betreff|bezeichnung|nom|motif|名|備註"
+_CLOSED, _OPEN = r"(is ?)?(holiday|closed|day ?off|off ?day)|是否放假", r"(is ?)?(open|(work|working|business) ?day)"
+_SCOPE = r"state|region|province|jurisdiction|count(r|ie)|land|zone|site|location|status"
+_BOOKKEEPING = r"created|updated|modified|changed|reminder|erinnerung|priva"
+_ALL_DAY = r"all ?day.*|ganztägig.*"
+_SERIAL = re.compile(r"[3-7]\d{4}(\.0+)?")
+_SERIAL_ZERO = date(1899, 12, 30)
 
 
 class Header(NamedTuple):
-    position: int
+    line: Entry
     delimiter: str
     names: list[str]
 
 
 def find_header(lines: Sequence[str]) -> Header | None:
-    """Return the line that names a column with dates."""
-    header = None
-    for position, line in enumerate(lines):
-        if not header and not _DELIMITER.search(line):
+    """Return the last line above the days that names columns. One that names a column of dates is preferred."""
+    named = other = None
+    for number, line in enumerate(lines, 1):
+        text = split_comment(line)[0]
+        if written_dates.resembles_date(text) or written_dates.find(text) or (named and _SERIAL.search(text)):
+            if named or (other and other.delimiter in text):
+                return named or other
             continue
-        # a label such as "Christmas Day" looks like a heading
-        if written_dates.resembles_date(line) or written_dates.find(line) or columns.SERIAL.search(line):
-            if header:
-                break
-            continue
-        for delimiter in "\t;,|":
-            cells = [cell.strip(' "#') for cell in line.split(delimiter)]
-            names = [
-                re.sub(r"[ _-]+", " ", re.sub(r"\(.{0,30}\)|[:*]", "", cell[:80])).strip().lower() for cell in cells
-            ]
-            if len(names) > 1 and columns.is_header(names):
-                header = Header(position, delimiter, names)
-                break
-    return header
+        delimiter = max("\t;|,", key=line.count)
+        cells = [re.sub(r"\(.{0,30}\)|[:*?#\"]", "", cell[:80]) for cell in line.split(delimiter)]
+        header = Header(Entry(number, line), delimiter, [re.sub("[ _-]+", " ", cell).strip().lower() for cell in cells])
+        if header.names[1:] and _column(header.names, _DATE):
+            named = header
+        elif re.search(r"\w\"?([;\t|]|,(?! ))\"?\w", text):
+            other = header
+    return named
 
 
-def starts_with_ranges(lines: Sequence[str]) -> bool:
-    """Return whether the first line names the columns of a start and an end."""
-    header = find_header([lines[0][:1000]])
-    return header is not None and columns.has_pair(header.names)
+def entries(lines: Sequence[str], header: Header) -> Iterator[Entry]:
+    """Yield the rows, except those that a column marks as working days. Raise Invalid."""
+    for number, line in enumerate(lines[: header.line.line - 1], 1):
+        text = split_comment(line)[0]
+        if written_dates.resembles_date(text) or written_dates.find(text):
+            raise Entry(number, text).refusal("this date is above the header. Move it below, or put # before the line")
+    rows = dict(_rows(lines, header))
+    filled = [row for row in rows.values() if any(map(written_dates.find, row.values()))]
+    start, end = _date_columns(header, filled)
+    working: dict[str, set[str]] = {}
+    for name in dict.fromkeys(name for row in filled for name in row if name not in {start, end}):
+        values = {row.get(name, "").lower() for row in filled}
+        if re.fullmatch(f"{_CLOSED}|{_OPEN}", name) and set() < values - {""} <= _YES | _NO:
+            working[name] = _YES if re.fullmatch(_OPEN, name) else _NO
+        elif _may_change_days(name, values):
+            raise header.line.refusal(
+                f"the column {quoted(name)} may change which days count. Keep only the closed days, and remove it"
+            )
+    for number, row in rows.items():
+        entry = _entry(number, {name: cell for name, cell in row.items() if name not in working}, start, end)
+        marks = {row.get(name, "").lower() in values for name, values in working.items()}
+        if written_dates.find(entry.text) and (len(marks) > 1 or not all(map(row.get, working))):
+            raise entry.refusal(
+                f"it is not clearly closed or open. Write yes or no in the column {quoted(min(working))}"
+            )
+        if True not in marks:
+            yield entry
 
 
-def entries(lines: Sequence[str], header: Header, found: FoundDays) -> Iterator[Entry]:
-    """Yield the rows that have days. Raise Invalid."""
-    for number, line in enumerate(lines[: header.position], 1):
-        if not labels.is_title(split_comment(line)[0]):
-            found.warn("Dates and numbers above the header of the table were left out", Entry(number, line))
-    find = functools.cache(written_dates.find)
-    rows = {}
-    for number, cells in _rows(lines, header.position + 1, header.delimiter):
-        rows[number] = _join_dates(cells, len(header.names), find)
-    chosen = columns.choose(header.names, list(rows.values()), find, found)
-    for number, cells in rows.items():
-        row = Entry(number, ", ".join(cells))
-        if not _has_day(row, cells, header.names, chosen.start, find):
-            found.warn(NO_DATE, row)
-        elif not chosen.flags or not _is_working_day(row, cells, chosen, found):
-            yield _entry(number, cells, len(header.names), chosen, find)
+def _column(names: Sequence[str] | Row, pattern: str) -> str:
+    return next((name for name in names if re.fullmatch(pattern, name)), "")
 
 
-def _rows(lines: Sequence[str], first: int, delimiter: str) -> Iterator[tuple[int, list[str]]]:
-    reader = csv.reader((f"{line}\n" for line in lines[first:]), delimiter=delimiter, skipinitialspace=True)
-    number = first + 1
+def _rows(lines: Sequence[str], header: Header) -> Iterator[tuple[int, Row]]:
+    below = (f"{line}\n" for line in lines[header.line.line :])
+    reader = csv.reader(below, delimiter=header.delimiter, skipinitialspace=True)
+    number = header.line.line + 1
     try:
-        for row in reader:
-            cells = [cell.strip() for cell in row]
-            if any(written_dates.find(line.split(delimiter)[0]) for cell in cells for line in cell.split("\n")[1:]):
+        for cells in reader:
+            if any(
+                written_dates.find(line.split(header.delimiter)[0]) for cell in cells for line in cell.split("\n")[1:]
+            ):
                 raise errors.Invalid(f"Line {number} has a quotation mark that includes further rows. Remove it.")
-            if any(cells) and not cells[0].startswith("#"):
-                yield number, cells
-            number = first + reader.line_num + 1
+            if lines[number - 1] != header.line.text and not "".join(cells[:1]).startswith("#"):
+                yield number, _row(header.names, [cell.strip() for cell in cells])
+            number = header.line.line + reader.line_num + 1
     except csv.Error as exc:
         raise errors.Invalid(f"Line {number} is no valid CSV: {exc}.") from exc
 
 
-def _join_dates(cells: list[str], width: int, find: columns.Finder) -> list[str]:
-    """Join the halves of dates that have a comma but no quotes, such as `December 24, 2027`."""
-    if len(cells) <= width:
-        return cells
-    joined, surplus = cells[:1], len(cells) - width
-    for cell in cells[1:]:
-        both = f"{joined[-1]}, {cell}"
-        if surplus and any(written.start < len(joined[-1]) < written.end for written in find(both)):
-            joined[-1] = both
-            surplus -= 1
-        else:
-            joined.append(cell)
-    return joined
+def _row(names: Sequence[str], cells: list[str]) -> Row:
+    row: Row = {}
+    for position, name in enumerate(names[: len(cells)]):
+        # a date such as Friday, December 24, 2027 has commas, which people do not quote
+        while cells[len(names) :] and cells[position + 1 :] and _is_start_of_date(*cells[position : position + 2]):
+            cells[position : position + 2] = [", ".join(cells[position : position + 2])]
+        cell = cells[position]
+        if _SERIAL.fullmatch(cell) and re.fullmatch(_DATE, name):  # a spreadsheet has saved the date as a number
+            cell = str(_SERIAL_ZERO + timedelta(days=float(cell)))
+        row[name if name and name not in row else f"{name} {position + 1}".strip()] = cell
+    return row | {"further notes": ", ".join(filter(None, cells[len(names) :]))}
 
 
-def _cell(cells: Sequence[str], column: int | None) -> str:
-    return cells[column] if column is not None and column < len(cells) else ""
+def _is_start_of_date(cell: str, following: str) -> bool:
+    is_weekday = cell.isalpha() and not labels.has_words(cell)
+    return is_weekday or any(each.start < len(cell) < each.end for each in written_dates.find(f"{cell}, {following}"))
 
 
-def _date_text(cells: Sequence[str], width: int, column: int, find: columns.Finder) -> str:
-    text = columns.cell_text(_cell(cells, column))
-    if len(cells) > width and not find(text):  # a comma without quotes has shifted the date
-        return ", ".join(cells[column : column + len(cells) - width + 1])
-    return text
+def _date_columns(header: Header, rows: Sequence[Row]) -> tuple[str, str]:
+    """Return the column with the days, and that with the ends of ranges if there is one."""
+    dated = list(dict.fromkeys(name for row in rows for name, cell in row.items() if written_dates.find(cell)))
+    dated = [name for name in dated if not re.search(f"{_BOOKKEEPING}|note|comment|remark|description", name)] or dated
+    end = _column(dated, f"{_SUBJECT}({_END})") or _column(header.names, _END)
+    starts = [name for name in dated if name != end]
+    if starts[1:]:
+        both = " and ".join(map(quoted, starts[:2]))
+        raise header.line.refusal(f"the columns {both} both have dates. Remove one, or name them “start” and “end”")
+    return (starts[0], end) if starts else (end or _column(header.names, _DATE), "")
 
 
-def _has_day(row: Entry, cells: Sequence[str], names: Sequence[str], column: int, find: columns.Finder) -> bool:
-    """Return whether a row is meant as a day, unlike a footnote. Raise Invalid."""
-    text = _date_text(cells, len(names), column, find)
-    if dates := find(text):
-        return dates[0].start == 0 or not _is_remark(text[: dates[0].start])
-    if written_dates.resembles_date(text):
-        return True
-    is_misplaced = len(cells) >= len(names) and find(" ".join(cells))
-    if is_misplaced or re.fullmatch(r"[\d ]{5,}", text):
-        raise errors.Invalid(f"{sentence(str(row))}: its column {quoted(names[column])} has no date.")
-    return False
+def _may_change_days(name: str, values: set[str]) -> bool:
+    """Return whether a column has the lengths of ranges, or may select some of the rows."""
+    if re.search(f"{_BOOKKEEPING}|{_ALL_DAY}", name) or values == {""}:
+        return False
+    if re.search(r"\b(days|duration|length|tage|dauer)\b", name):
+        return not values <= {"", "1", "1.0"}
+    marks = {value for value in values if value in _YES | _NO or re.fullmatch("[a-z✓✔-]?", value)}
+    is_flag = marks == values and not values <= {"1", "2"} and not values <= {"", "-"}
+    return len(values) > 1 and (is_flag or re.search(_SCOPE, name) is not None)
 
 
-def _is_working_day(row: Entry, cells: Sequence[str], chosen: columns.Columns, found: FoundDays) -> bool:
-    marks = [_cell(cells, column).lower() in values for column, values in chosen.flags.items()]
-    if all(marks):
-        found.warn("Rows that a column marks as working days were left out", row)
-    elif any(marks) or not all(_cell(cells, column) for column in chosen.flags):
-        found.warn("These rows were read, but are not clearly marked as closed", row)
-    return all(marks)
-
-
-def _entry(number: int, cells: Sequence[str], width: int, chosen: columns.Columns, find: columns.Finder) -> Entry:
-    text = _date_text(cells, width, chosen.start, find)
-    last = columns.cell_text(_cell(cells, chosen.end))
-    if last and not find(last):
-        raise errors.Invalid(f"{sentence(str(Entry(number, last)))}: the end is no date such as 2027-12-31.")
-    notes = [_cell(cells, column) for column in chosen.labels] + list(cells[width:])
-    label, comment = split_comment(", ".join(note for note in notes if note and note not in text.split(", ")))
-    start_time, end_time = _cell(cells, chosen.start_time), _cell(cells, chosen.end_time)
-    if (start_time or end_time) and _cell(cells, chosen.all_day).lower() not in columns.YES:
-        if end_time and not last and len(find(text)) == 1:
-            last = text
-        text, last = _with_time(text, start_time, find), _with_time(last, end_time, find)
-    dates = find(text)
-    if last:
-        shift = len(f"{text} to ")
-        dates = dates + [each._replace(start=each.start + shift, end=each.end + shift) for each in find(last)]
-        text = f"{text} to {last}"
-    ends_before = bool(last and _MIDNIGHT.fullmatch(end_time))
-    return Entry(number, text, dates, label=label, comment=comment, ends_before=ends_before)
-
-
-def _with_time(text: str, time: str, find: columns.Finder) -> str:
-    dates = find(text)
-    return f"{text} {time}" if time and dates and dates[-1].time is None else text
-
-
-def _is_remark(before_date: str) -> bool:
-    """Return whether the words before a date are more than its weekday, as in `Exported on` below a table."""
-    words = re.findall(r"\w+", before_date)
-    return len(words) > 1 or any(word.lower().endswith("ed") and word.lower() != "wed" for word in words)
+def _entry(number: int, row: Row, start: str, end: str) -> Entry:
+    text, last = row.pop(start, ""), row.pop(end, "")
+    names = [cell for name, cell in row.items() if cell and re.search(_LABEL, name) and cell.lower() not in _YES]
+    label, comment = split_comment(", ".join(names))
+    if not written_dates.find(text):
+        return Entry(number, text, label=" ".join(filter(None, [last, *row.values()])))
+    if last and not written_dates.find(last):
+        raise Entry(number, last).refusal("the end is no date such as 2027-12-31")
+    if any(labels.WORKING_DAY.search(cell) for name, cell in row.items() if re.search("type|kind|categ|status", name)):
+        raise Entry(number, text, label).refusal("this may be a working day. Remove the line, or change its type")
+    start_time = row.get(_column(row, "start ?time|beginnt um|time"), "")
+    end_time = row.get(_column(row, "end ?time|endet um"), "")
+    if row.get(_column(row, _ALL_DAY), "").lower() not in _YES:
+        text, last = f"{text} {start_time}".strip(), f"{last or text} {end_time}" if end_time else last
+    ends_before = bool(re.fullmatch(r"0?0:00(:00)?|12:00(:00)? ?am", end_time.lower()))
+    return Entry(number, f"{text} to {last}" if last else text, label, comment, ends_before)

@@ -72,8 +72,6 @@ _ANY_MONTH = _MONTH.replace("?P<month>", "")
 _PART_OF_DATE = re.compile(
     rf"\d[-/.]\d|\b\d{{1,2}}\w{{0,2}}\.?[- ](?:of )?{_ANY_MONTH}(?!\w)|\b{_ANY_MONTH} \d{{1,2}}(?!\d)", re.IGNORECASE
 )
-_OTHER_NUMBER = re.compile(r"\d{1,3}\.\d{3}\b|\d+\.\d+ [^\W\d]+ \w+ \w")
-"""The start of a footnote, such as `2.516` or `2.1 Only for banks`."""
 _MONTHS_OF_YEAR = 12
 _CENTURY, _LAST_SHORT_YEAR = 100, 69
 
@@ -111,6 +109,8 @@ class Written(NamedTuple):
 
     def days(self, order: str | None, years: range) -> list[date]:
         """Return the day, or that of each year for a yearly one. Raise ValueError with the fix."""
+        if self.has_doubtful_year:
+            raise ValueError("its last number may be a year, a day or an hour. Write the year with four digits")
         month, day = self._month_and_day(order)
         if self.parts["zone"] and (self.parts["time"] or "").strip("0:."):
             raise ValueError("this time in UTC may belong to another local day. Write only the date, as in 2027-12-24")
@@ -154,14 +154,6 @@ def find(line: str) -> list[Written]:
             is_doubtful = not match["year"][2:] and _DOUBTFUL_YEAR.match(line, start) is not None
             found.append(Written(start, end, match.groupdict(), is_doubtful))
     return found
-
-
-def starts_like_date(text: str) -> bool:
-    """Return whether a text starts with a part of a date, unlike a note that only contains one."""
-    part = _PART_OF_DATE.search(text)
-    if part is None or _OTHER_NUMBER.match(text):
-        return False
-    return not any(map(str.isalpha, text[: part.start()]))
 
 
 def resembles_date(text: str) -> bool:

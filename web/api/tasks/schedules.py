@@ -30,4 +30,4 @@ def read_days(fields: Fields) -> Fields:
         found = day_lists.read(fields["text"], clock.now().date(), fields["date_order"])
     except errors.Invalid as exc:
         raise errors.Invalid(errors={"text": [exc.message]}) from exc
-    return {"days": sorted(found.days), "coming": found.coming, "warnings": found.warnings}
+    return {"days": sorted(found.days), "coming": found.coming, "warnings": []}
