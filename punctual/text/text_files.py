@@ -1,15 +1,13 @@
 """Read text files in UTF-8, with an optional byte order mark and any line ends."""
 
 import re
-import tempfile
+from contextlib import nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
 MIB = 1024 * 1024
 MAX_BYTES = 256 * MIB
 """Default limit of a file's size. An export of 100,000 ordinary tasks must fit."""
-
-MAX_BYTES_IN_MEMORY = 32 * MIB
 
 
 class Unreadable(ValueError):
@@ -19,12 +17,10 @@ class Unreadable(ValueError):
 def read(source: str | BinaryIO, *, max_bytes: int = MAX_BYTES, errors: str = "strict") -> str:
     """Return the text of a path or a stream. `errors` is that of `bytes.decode`. May raise Unreadable."""
     try:
-        if isinstance(source, str):
-            _check_size(Path(source).stat().st_size, max_bytes)
-            with Path(source).open("rb") as file:
-                raw = _read_bytes(file, max_bytes)
-        else:
-            raw = _read_bytes(source, max_bytes)
+        with Path(source).open("rb") if isinstance(source, str) else nullcontext(source) as file:
+            raw = file.read(max_bytes + 1)
+        if len(raw) > max_bytes:
+            raise Unreadable(f"it exceeds the limit of {max_bytes // MIB} MiB. Split it")
         text = raw.decode("utf-8-sig", errors)
     except OSError as exc:
         raise Unreadable(exc.strerror or str(exc)) from None
@@ -37,18 +33,3 @@ def read(source: str | BinaryIO, *, max_bytes: int = MAX_BYTES, errors: str = "s
     # among other line ends, a CR is data, as in a command that removes it, unless it would hide lines in a comment
     ends_lines = "\n" not in text or re.search(r"(?m)^[ \t]*#[^\r\n]*\r", text)
     return text.replace("\r", "\n") if ends_lines else text
-
-
-def _read_bytes(file: BinaryIO, max_bytes: int) -> bytes:
-    # the size of a pipe is unknown until its end, and refusing it must not fill the memory
-    with tempfile.SpooledTemporaryFile(MAX_BYTES_IN_MEMORY) as copy:
-        while chunk := file.read(MIB):
-            _check_size(copy.tell() + len(chunk), max_bytes)
-            copy.write(chunk)
-        copy.seek(0)
-        return copy.read()
-
-
-def _check_size(size: int, max_bytes: int) -> None:
-    if size > max_bytes:
-        raise Unreadable(f"it exceeds the limit of {max_bytes // MIB} MiB. Split it")

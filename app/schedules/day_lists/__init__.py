@@ -21,6 +21,8 @@ def read(text: str, today: date, order: str | None = None) -> FoundDays:
         events.read(text, found)
     else:
         lines.read(text, found, order)
-    if not found.days and re.search(r"(?m)^[^#\n]*\d", text):
-        raise errors.Invalid("No day was found. Working days, past repetitions and parts of days do not count.")
+    if not found.days and re.search(r"(?m)^[^#/\n]*\w", text):
+        raise errors.Invalid(
+            f"No day was found in {found_days.quoted(text)}. Write whole closed days such as 2027-12-24."
+        )
     return found

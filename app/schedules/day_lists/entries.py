@@ -6,6 +6,8 @@ from typing import NamedTuple
 from app import errors
 from app.schedules.day_lists.found_days import quoted
 
+NO_DATE = "this is no whole date. Write 2027-12-24, or *-12-24 for every year. Put # before a title or a note"
+
 _COMMENT = re.compile(r"(?:^| )(?:#|//)")
 
 

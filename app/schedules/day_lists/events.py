@@ -110,19 +110,15 @@ def _add(event: Any, replaced: list[date], found: FoundDays) -> None:
     if not rules or _date_of(start) >= since:  # it counts even if no rule matches it
         days.append(_date_of(start))
     for rule in rules:
-        repetitions = _repetitions(rule, start, since, found)
-        found.count(len(repetitions) - len(set(repetitions)), repeated=len(excluded.intersection(repetitions)))
-        days += repetitions
+        days += _repetitions(rule, start, since, found.today.year)
         if len(days) > MAX_DAYS:
             raise errors.Invalid(TOO_MANY)
     for day in sorted(set(days) - excluded):
         shift = day - _date_of(start)
         try:
-            added = found.add(first + shift, last + shift, name)
+            found.add(first + shift, last + shift, name)
         except ValueError as exc:
             raise _OddEventError(f"on {day}: {exc}") from exc
-        if rules and not added:  # a few bytes can repeat known days thousands of times
-            found.count(repeated=1)
 
 
 def _covered_days(event: Any, start: date) -> tuple[date, date] | None:
@@ -153,9 +149,8 @@ def _day_of_midnight(instant: datetime) -> date:
     return (instant + _HALF_DAY).date()
 
 
-def _repetitions(rule: Any, start: date, since: date, found: FoundDays) -> list[date]:
+def _repetitions(rule: Any, start: date, since: date, year: int) -> list[date]:
     """Return the days from `since` on, on which a rule repeats an event."""
-    year = found.today.year
     parts: Any = icalendar.vRecur(rule)
     until = parts.pop("UNTIL", [date(year + FUTURE_YEARS, 12, 31)])[0]
     last = min(_last_start(until, start), date(year + FUTURE_YEARS, 12, 31))
@@ -171,8 +166,6 @@ def _repetitions(rule: Any, start: date, since: date, found: FoundDays) -> list[
         raise _OddEventError(
             f"has a repetition that cannot be read ({reason.rstrip('.')}). Correct or remove it"
         ) from exc
-    if not days:  # the past repetitions were computed to find the end
-        found.count(repeated=parts.get("COUNT", [0])[0])
     if _date_of(until) in days[:-1] and not getattr(start, "tzinfo", None):
         raise _OddEventError(f"ends at a time in UTC, on {_date_of(until)} or {days[-1]}. Write UNTIL without a time")
     return days

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from datetime import date, timedelta
 
 from app.schedules.day_lists import labels, tables, written_dates
-from app.schedules.day_lists.entries import Entry, split_comment
+from app.schedules.day_lists.entries import NO_DATE, Entry, split_comment
 from app.schedules.day_lists.found_days import FUTURE_YEARS, FoundDays
 from app.schedules.day_lists.written_dates import Written
 
@@ -20,13 +20,13 @@ _STAMP = re.compile(
     r"\b(updated|exported|printed|created|generated|published|revised|issued|modified|as of|^stand)( on| at)?\W*$",
     re.IGNORECASE,
 )
+_NAME_OF_LIST = re.compile(r"\W*(holidays|closures|closed days|calendar|\w+ year|valid|feiertage)\b", re.IGNORECASE)
 _DAY = timedelta(days=1)
 _LAST_MINUTE = timedelta(hours=23, minutes=59)
 
-_SHORTEST_PERIOD = timedelta(days=80)
-"""A named range of this length above one of its days may be the period of the list, such as a quarter."""
+_SHORTEST_PERIOD = timedelta(days=27)
+"""A named range of this length above one of its days may be the period of the list, such as a month."""
 
-_NO_DATE = "this is no whole date. Write 2027-12-24, or *-12-24 for every year. Put # before a title or a note"
 _NOTE = "this may be a day, a title or a note. Write only the date, or put # before the line"
 _TWO_DATES = "these dates may be single days or a range. Write one per line, or put “to” between them"
 
@@ -58,9 +58,10 @@ def read(text: str, found: FoundDays, order: str | None) -> None:
         except ValueError as exc:
             raise entry.refusal(exc) from exc
         first, last = spans[0]
-        if period and period[1] <= first <= period[2]:
+        if period and (period[1] <= first <= period[2] or _NAME_OF_LIST.match(period[0].label)):
             raise period[0].refusal(_NOTE)
-        period = (entry, first, last) if labels.has_words(label) and last - first >= _SHORTEST_PERIOD else None
+        is_long = labels.has_words(label) and last - first >= _SHORTEST_PERIOD
+        period = (Entry(entry.line, entry.text.removesuffix(label), label), first, last) if is_long else None
 
 
 def _normalize(text: str) -> str:
@@ -90,17 +91,17 @@ def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, 
     seen = set()
     may_be_title = not is_table
     for entry in entries:
-        if not re.search(r"[^\W_]", entry.text + entry.label):
+        if not re.search(r"[^\W_]", entry.text):
             may_be_title = True
         elif entry[1:] in seen:
             may_be_title = False
         elif dates := written_dates.find(entry.text):
             dated[entry], may_be_title = dates, False
             seen.add(entry[1:])
-        elif labels.NUMBER.search(labels.YEARS.sub("", entry.text)) or (entry.text and entry.label):
-            raise entry.refusal(_NO_DATE)
-        elif not may_be_title and not labels.YEARS.search(entry.text + entry.label):
-            raise entry.refusal(_NO_DATE)
+        elif labels.NUMBER.search(labels.YEARS.sub("", entry.text)) or not (
+            may_be_title or labels.YEARS.search(entry.text)
+        ):
+            raise entry.refusal(NO_DATE)
     return dated
 
 

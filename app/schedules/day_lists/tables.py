@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from app import errors
 from app.schedules.day_lists import labels, written_dates
-from app.schedules.day_lists.entries import Entry, split_comment
+from app.schedules.day_lists.entries import NO_DATE, Entry, split_comment
 from app.schedules.day_lists.found_days import quoted
 
 Row = dict[str, str]
@@ -25,7 +25,7 @@ _LABEL = (
 )
 _LABEL += r"|betreff|bezeichnung|nom|motif|名|備註"
 _CLOSED, _OPEN = r"(is ?)?(holiday|closed|day ?off|off ?day)|是否放假", r"(is ?)?(open|(work|working|business) ?day)"
-_SCOPE = r"state|region|province|jurisdiction|count(r|ie)|land|zone|site|location|status"
+_SCOPE = r"^is ?(holi|closed|open|work)|state|region|province|jurisdiction|count(r|ie)|land|zone|site|location|status"
 _BOOKKEEPING = r"created|updated|modified|changed|reminder|erinnerung|priva"
 _ALL_DAY = r"all ?day.*|ganztägig.*"
 _SERIAL = re.compile(r"[3-7]\d{4}(\.0+)?")
@@ -145,7 +145,7 @@ def _may_change_days(name: str, values: set[str]) -> bool:
         return not values <= {"", "1", "1.0"}
     marks = {value for value in values if value in _YES | _NO or re.fullmatch("[a-z✓✔-]?", value)}
     is_flag = marks == values and not values <= {"1", "2"} and not values <= {"", "-"}
-    return len(values) > 1 and (is_flag or re.search(_SCOPE, name) is not None)
+    return len(values) > 1 and (is_flag or bool(values & _NO - {"0"}) or re.search(_SCOPE, name) is not None)
 
 
 def _entry(number: int, row: Row, start: str, end: str) -> Entry:
@@ -153,11 +153,19 @@ def _entry(number: int, row: Row, start: str, end: str) -> Entry:
     names = [cell for name, cell in row.items() if cell and re.search(_LABEL, name) and cell.lower() not in _YES]
     label, comment = split_comment(", ".join(names))
     if not written_dates.find(text):
-        return Entry(number, text, label=" ".join(filter(None, [last, *row.values()])))
+        title = Entry(number, ", ".join(filter(None, [text, last, *row.values()])))
+        if (
+            written_dates.find(title.text)
+            or re.search(r"\w, \w", title.text)
+            and title.text not in {text, *row.values()}
+        ):
+            raise title.refusal(NO_DATE)
+        return title
     if last and not written_dates.find(last):
         raise Entry(number, last).refusal("the end is no date such as 2027-12-31")
-    if any(labels.WORKING_DAY.search(cell) for name, cell in row.items() if re.search("type|kind|categ|status", name)):
-        raise Entry(number, text, label).refusal("this may be a working day. Remove the line, or change its type")
+    for cell in row.values():
+        if cell not in names and cell.lower() not in _NO and labels.WORKING_DAY.search(cell):
+            raise Entry(number, text, cell).refusal("this may be a working day. Remove the line, or that word")
     start_time = row.get(_column(row, "start ?time|beginnt um|time"), "")
     end_time = row.get(_column(row, "end ?time|endet um"), "")
     if row.get(_column(row, _ALL_DAY), "").lower() not in _YES:

@@ -1,6 +1,7 @@
 """Finds dates in a line of text, in the common ways of writing them. It never guesses the order of day and month."""
 
 import re
+import time
 from collections.abc import Iterable
 from datetime import date, timedelta
 from typing import NamedTuple
@@ -30,41 +31,28 @@ MONTHS = {
     for length in (3, 4, None)
     if name[:length] != "jui"  # juin or juillet
 }
-_INITIALS = "".join(f"[{''.join(sorted({name[index] for name in MONTHS}))}]" for index in range(3))
-"""Matches the first three letters of each month, and rules out most words far more quickly than the names do."""
-_MONTH = rf"(?={_INITIALS})(?P<month>{'|'.join(sorted(MONTHS, key=len, reverse=True))})\.?"
+_MONTH = rf"(?P<month>{'|'.join(sorted(MONTHS, key=len, reverse=True))})\.?"
 _DAY = r"(?P<day>\d{1,2})(?:st|nd|rd|th|er|\.)?"
 _YEAR = r"(?P<year>\d{4}|\d{2})"
 _TIME = (
     r"(?:(?:T|,? )(?P<time>\d{1,2}:\d{2}(?::\d{2}(?:\.\d{1,9})?)?)(?: ?(?P<half>[AP])M)?"
-    r"(?P<zone> ?(?:Z|UTC|GMT|[+-]00:?00))?(?:[+-]\d{2}:?\d{2})?)?"
+    r"(?: ?(?:Z|UTC|GMT|[+-]00:?00))?(?:[+-]\d{2}:?\d{2})?)?"
 )
 _NO_LATER_YEAR = r"(?!(?: ?(?:[-,&/]|and|to) ?\d{1,2}){0,9},? ?20\d\d(?![-/.]?\d))"
 _YEAR_AFTER_NAME = rf"(?P<year>\d{{4}}|(?<! )\d{{2}}|\d{{2}}{_NO_LATER_YEAR})"
 """Two digits are a day if the year follows them, as in `1. January 18, 2027`."""
-_FORMS_BY_SIGN = {
-    r"[-/.](?:(?<=\d{4}.)|(?<=\*.))": (
-        r"(?P<year>\d{4}|\*)(?P<mark>[-/.]) ?(?P<month>\d{1,2})(?P=mark) ?(?P<day>\d{1,2})",
-    ),
-    "[年년]": (r"(?P<year>\d{4})[年년] ?(?P<month>\d{1,2})[月월] ?(?P<day>\d{1,2})[日일]",),
-    r"20\d{6}": (r"(?P<year>20\d{2})(?P<month>[01]\d)(?P<day>[0-3]\d)(?:T000000Z?)?",),
-    r"\. ?\d": (r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|\d{2}(?!\.\d|\. \d{4}))",),
-    r"[-/](?<!\d{3}.)\d\d?[-/]": (rf"(?P<first>\d{{1,2}})(?P<mark>[-/])(?P<second>\d{{1,2}})(?P=mark){_YEAR}",),
-    rf"[- ]{_INITIALS}": (rf"(?P<year>\d{{4}})[- ]{_MONTH}[- ]{_DAY}",),
-    rf"\d.{{0,6}}{_INITIALS}": (rf"{_DAY}[-/ ]?(?:of |de )?{_MONTH},?[-/ ]?(?:de )?{_YEAR_AFTER_NAME}",),
-    _INITIALS: (rf"{_MONTH}(?! \d\d?\w{{0,2}}-\d\d\b)[- ]{_DAY}(?:, ?|[- ]){_YEAR_AFTER_NAME}",),
-    r"[-\u2013\u2014] ?\d\w{0,3},? \d{4}": (
-        rf"{_MONTH} {_DAY} ?[-\u2013\u2014] ?(?P<last>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{{4}})",
-    ),
-}
-"""The ways of writing a date. They are tried only on text that has their sign, which is far quicker to find."""
-_PATTERNS = [
-    (
-        re.compile(sign),
-        [re.compile(rf"(?<![^\W_]){form}(?![\d:]){_TIME}(?![^\W_])", re.IGNORECASE) for form in forms],
-    )
-    for sign, forms in _FORMS_BY_SIGN.items()
-]
+_FORMS = (
+    r"(?P<year>\d{4}|\*)(?P<mark>[-/.]) ?(?P<month>\d{1,2})(?P=mark) ?(?P<day>\d{1,2})",
+    r"(?P<year>\d{4})[年년] ?(?P<month>\d{1,2})[月월] ?(?P<day>\d{1,2})[日일]",
+    r"(?P<year>20\d{2})(?P<month>[01]\d)(?P<day>[0-3]\d)(?:T000000Z?)?",
+    r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|\d{2}(?!\.\d|\. \d{4}))",
+    rf"(?P<first>\d{{1,2}})(?P<mark>[-/])(?P<second>\d{{1,2}})(?P=mark){_YEAR}",
+    rf"(?P<year>\d{{4}})[- ]{_MONTH}[- ]{_DAY}",
+    rf"{_DAY}[-/ ]?(?:of |de )?{_MONTH},?[-/ ]?(?:de )?{_YEAR_AFTER_NAME}",
+    rf"{_MONTH}(?! \d\d?\w{{0,2}}-\d\d\b)[- ]{_DAY}(?:, ?|[- ]){_YEAR_AFTER_NAME}",
+    rf"{_MONTH} {_DAY} ?[-\u2013\u2014] ?(?P<last>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{{4}})",
+)
+_PATTERNS = [re.compile(rf"(?<![^\W_]){form}(?![\d:]){_TIME}(?![^\W_])", re.IGNORECASE) for form in _FORMS]
 _DOUBTFUL_YEAR = re.compile(r"[^\W\d]+\.? |\d+\. [^\W\d]|\d+\.\d+\. |.{1,20} \d\d ?([ap]m|h|uhr|days)\b", re.IGNORECASE)
 """Dates whose last two digits may be a day or an hour, such as `Dec 24, 31` or `24.12. 13 Uhr`."""
 
@@ -73,7 +61,6 @@ _PART_OF_DATE = re.compile(
     rf"\d[-/.]\d|\b\d{{1,2}}\w{{0,2}}\.?[- ](?:of )?{_ANY_MONTH}(?!\w)|\b{_ANY_MONTH} \d{{1,2}}(?!\d)", re.IGNORECASE
 )
 _MONTHS_OF_YEAR = 12
-_CENTURY, _LAST_SHORT_YEAR = 100, 69
 
 
 class Written(NamedTuple):
@@ -100,33 +87,21 @@ class Written(NamedTuple):
 
     def last_day(self, first: date) -> date:
         """Return the end of a range such as `December 24-31, 2027`, or else its only day. Raise ValueError."""
-        if not (last := self.parts.get("last")):
-            return first
-        try:
-            return first.replace(day=int(last))
-        except ValueError:
-            raise ValueError("this date does not exist") from None
+        return first.replace(day=int(self.parts.get("last") or first.day))
 
     def days(self, order: str | None, years: range) -> list[date]:
         """Return the day, or that of each year for a yearly one. Raise ValueError with the fix."""
         if self.has_doubtful_year:
             raise ValueError("its last number may be a year, a day or an hour. Write the year with four digits")
         month, day = self._month_and_day(order)
-        if self.parts["zone"] and (self.parts["time"] or "").strip("0:."):
-            raise ValueError("this time in UTC may belong to another local day. Write only the date, as in 2027-12-24")
         try:
             if self.is_yearly:
                 date(2000, month, day)
                 return [date(year, month, day) for year in years if (month, day) != (2, 29) or year % 4 == 0]
-            return [date(self._year(), month, day)]
+            year = self.parts["year"] or ""
+            return [date(int(year) if year[2:] else time.strptime(year, "%y").tm_year, month, day)]
         except ValueError:
             raise ValueError("this date does not exist") from None
-
-    def _year(self) -> int:
-        text = self.parts["year"] or ""
-        if text[2:]:
-            return int(text)
-        return int(text) + (20 if int(text) <= _LAST_SHORT_YEAR else 19) * _CENTURY
 
     def _month_and_day(self, order: str | None) -> tuple[int, int]:
         if month := self.parts.get("month"):
@@ -139,16 +114,11 @@ class Written(NamedTuple):
 
 def find(line: str) -> list[Written]:
     """Return the dates in a line, from left to right."""
-    matches: list[re.Match[str]] = []
-    lower = line.lower()
-    for sign, patterns in _PATTERNS:
-        if sign.search(lower):
-            for pattern in patterns:
-                matches += pattern.finditer(line)
-    if matches[1:]:
-        matches.sort(key=lambda match: (match.start(), -match.end()))
+    if not re.search(r"\d\d|\*", line):
+        return []
+    matches = [match for pattern in _PATTERNS for match in pattern.finditer(line)]
     found: list[Written] = []
-    for match in matches:
+    for match in sorted(matches, key=lambda match: (match.start(), -match.end())):
         start, end = match.span()
         if not found or start >= found[-1].end:
             is_doubtful = not match["year"][2:] and _DOUBTFUL_YEAR.match(line, start) is not None
