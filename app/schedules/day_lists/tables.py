@@ -69,19 +69,18 @@ def entries(lines: Sequence[str], header: Header) -> Iterator[Entry]:
     working: dict[str, set[str]] = {}
     for name in dict.fromkeys(name for row in filled for name in row if name not in {start, end}):
         values = {row.get(name, "").lower() for row in filled}
-        if re.fullmatch(f"{_CLOSED}|{_OPEN}", name) and set() < values - {""} <= _YES | _NO:
+        if re.fullmatch(f"{_CLOSED}|{_OPEN}", name) and values & (_YES | _NO):
             working[name] = _YES if re.fullmatch(_OPEN, name) else _NO
         elif _may_change_days(name, values):
             raise header.line.refusal(
                 f"the column {quoted(name)} may change which days count. Keep only the closed days, and remove it"
             )
     for number, row in rows.items():
-        entry = _entry(number, {name: cell for name, cell in row.items() if name not in working}, start, end)
-        marks = {row.get(name, "").lower() in values for name, values in working.items()}
-        if written_dates.find(entry.text) and (len(marks) > 1 or not all(map(row.get, working))):
-            raise entry.refusal(
-                f"it is not clearly closed or open. Write yes or no in the column {quoted(min(working))}"
-            )
+        answers = {name: row.pop(name, "").lower() for name in working}
+        entry = _entry(number, row, start, end)
+        marks = {answer in working[name] for name, answer in answers.items()}
+        if written_dates.find(entry.text) and (len(marks) > 1 or set(answers.values()) - _YES - _NO):
+            raise entry.refusal(f"it is not clearly closed or open. Write yes or no under {quoted(min(working))}")
         if True not in marks:
             yield entry
 
@@ -153,12 +152,9 @@ def _entry(number: int, row: Row, start: str, end: str) -> Entry:
     names = [cell for name, cell in row.items() if cell and re.search(_LABEL, name) and cell.lower() not in _YES]
     label, comment = split_comment(", ".join(names))
     if not written_dates.find(text):
-        title = Entry(number, ", ".join(filter(None, [text, last, *row.values()])))
-        if (
-            written_dates.find(title.text)
-            or re.search(r"\w, \w", title.text)
-            and title.text not in {text, *row.values()}
-        ):
+        cells = [cell for cell in (text, last, *row.values()) if any(map(str.isalnum, cell))]
+        title = Entry(number, ", ".join(cells))
+        if cells[1:] or written_dates.find(title.text):
             raise title.refusal(NO_DATE)
         return title
     if last and not written_dates.find(last):

@@ -38,23 +38,20 @@ _TIME = (
     r"(?:(?:T|,? )(?P<time>\d{1,2}:\d{2}(?::\d{2}(?:\.\d{1,9})?)?)(?: ?(?P<half>[AP])M)?"
     r"(?: ?(?:Z|UTC|GMT|[+-]00:?00))?(?:[+-]\d{2}:?\d{2})?)?"
 )
-_NO_LATER_YEAR = r"(?!(?: ?(?:[-,&/]|and|to) ?\d{1,2}){0,9},? ?20\d\d(?![-/.]?\d))"
-_YEAR_AFTER_NAME = rf"(?P<year>\d{{4}}|(?<! )\d{{2}}|\d{{2}}{_NO_LATER_YEAR})"
-"""Two digits are a day if the year follows them, as in `1. January 18, 2027`."""
+_SHORT_YEAR = r"\d\d(?!(?: ?(?:[-,&/]|and|to) ?\d\d?){0,9},? ?20\d\d(?![-/.]?\d)|\.\d| ?(?:[ap]m|h|uhr|days)\b)"
+"""Two digits are no year if a year or a unit follows them, as in `1. January 18, 2027` or `24 Dec 10 am`."""
 _FORMS = (
     r"(?P<year>\d{4}|\*)(?P<mark>[-/.]) ?(?P<month>\d{1,2})(?P=mark) ?(?P<day>\d{1,2})",
     r"(?P<year>\d{4})[年년] ?(?P<month>\d{1,2})[月월] ?(?P<day>\d{1,2})[日일]",
     r"(?P<year>20\d{2})(?P<month>[01]\d)(?P<day>[0-3]\d)(?:T000000Z?)?",
-    r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|\d{2}(?!\.\d|\. \d{4}))",
+    r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|(?<! )\d\d(?!\.\d|\. \d{4}))",
     rf"(?P<first>\d{{1,2}})(?P<mark>[-/])(?P<second>\d{{1,2}})(?P=mark){_YEAR}",
     rf"(?P<year>\d{{4}})[- ]{_MONTH}[- ]{_DAY}",
-    rf"{_DAY}[-/ ]?(?:of |de )?{_MONTH},?[-/ ]?(?:de )?{_YEAR_AFTER_NAME}",
-    rf"{_MONTH}(?! \d\d?\w{{0,2}}-\d\d\b)[- ]{_DAY}(?:, ?|[- ]){_YEAR_AFTER_NAME}",
+    rf"(?!\d+\. \D+ \d\d\b){_DAY}[-/ ]?(?:of |de )?{_MONTH},?[-/ ]?(?:de )?(?P<year>\d{{4}}|{_SHORT_YEAR})",
+    rf"{_MONTH}(?! \d\d?\w{{0,2}}-\d\d\b)[- ]{_DAY}(?:, ?|[- ])(?P<year>\d{{4}}|(?<=-)\d\d)",
     rf"{_MONTH} {_DAY} ?[-\u2013\u2014] ?(?P<last>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{{4}})",
 )
 _PATTERNS = [re.compile(rf"(?<![^\W_]){form}(?![\d:]){_TIME}(?![^\W_])", re.IGNORECASE) for form in _FORMS]
-_DOUBTFUL_YEAR = re.compile(r"[^\W\d]+\.? |\d+\. [^\W\d]|\d+\.\d+\. |.{1,20} \d\d ?([ap]m|h|uhr|days)\b", re.IGNORECASE)
-"""Dates whose last two digits may be a day or an hour, such as `Dec 24, 31` or `24.12. 13 Uhr`."""
 
 _ANY_MONTH = _MONTH.replace("?P<month>", "")
 _PART_OF_DATE = re.compile(
@@ -69,7 +66,6 @@ class Written(NamedTuple):
     start: int
     end: int
     parts: dict[str, str | None]
-    has_doubtful_year: bool
 
     @property
     def is_yearly(self) -> bool:
@@ -91,8 +87,6 @@ class Written(NamedTuple):
 
     def days(self, order: str | None, years: range) -> list[date]:
         """Return the day, or that of each year for a yearly one. Raise ValueError with the fix."""
-        if self.has_doubtful_year:
-            raise ValueError("its last number may be a year, a day or an hour. Write the year with four digits")
         month, day = self._month_and_day(order)
         try:
             if self.is_yearly:
@@ -119,10 +113,8 @@ def find(line: str) -> list[Written]:
     matches = [match for pattern in _PATTERNS for match in pattern.finditer(line)]
     found: list[Written] = []
     for match in sorted(matches, key=lambda match: (match.start(), -match.end())):
-        start, end = match.span()
-        if not found or start >= found[-1].end:
-            is_doubtful = not match["year"][2:] and _DOUBTFUL_YEAR.match(line, start) is not None
-            found.append(Written(start, end, match.groupdict(), is_doubtful))
+        if not found or match.start() >= found[-1].end:
+            found.append(Written(match.start(), match.end(), match.groupdict()))
     return found
 
 
