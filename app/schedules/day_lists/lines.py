@@ -15,7 +15,7 @@ _DASH = r"[-\u2010-\u2015~\u301c]|\.{2,3}|to|until|through|thru|bis|au"
 _RANGE = re.compile(rf" ?([-=]{{1,2}}>|[→⇒⟶➔]|{_DASH}|till|--) ?(?P<weekday>[^\W\d]{{2,10}}\.?,? )?", re.IGNORECASE)
 """The text between the ends of a range, which may end with a weekday."""
 _SHORT_START = re.compile(rf"(?<![\w:])[\d.]{{1,6}}(st|nd|rd|th)? ?({_DASH}|[/&+]|and|und) ?$", re.IGNORECASE)
-_NUMBERING = re.compile(r"\(?(\d{1,5})([.):;\t ]+|,(?! ))")
+_NUMBERING = re.compile(r"\(?(\d{1,5})([.):;\t ]+|,(?! \d\d?[a-z.]*[ ,]))")
 _STAMP = re.compile(
     r"\b(updated|exported|printed|created|generated|published|revised|issued|modified|as of|^stand)( on| at)?\W*$",
     re.IGNORECASE,

@@ -110,8 +110,10 @@ def _row(names: Sequence[str], cells: list[str]) -> Row:
     row: Row = {}
     for position, name in enumerate(names[: len(cells)]):
         # a date such as Friday, December 24, 2027 has commas, which people do not quote
-        while cells[len(names) :] and cells[position + 1 :] and _is_start_of_date(*cells[position : position + 2]):
-            cells[position : position + 2] = [", ".join(cells[position : position + 2])]
+        for count in range(1, min(len(cells) - len(names), 2) + 1):
+            if _is_split_date(name, cells[position : position + count + 1]):
+                cells[position : position + count + 1] = [", ".join(cells[position : position + count + 1])]
+                break
         cell = cells[position]
         if _SERIAL.fullmatch(cell) and re.fullmatch(_DATE, name):  # a spreadsheet has saved the date as a number
             cell = str(_SERIAL_ZERO + timedelta(days=float(cell)))
@@ -119,9 +121,11 @@ def _row(names: Sequence[str], cells: list[str]) -> Row:
     return row | {"further notes": ", ".join(filter(None, cells[len(names) :]))}
 
 
-def _is_start_of_date(cell: str, following: str) -> bool:
-    is_weekday = cell.isalpha() and not labels.has_words(cell)
-    return is_weekday or any(each.start < len(cell) < each.end for each in written_dates.find(f"{cell}, {following}"))
+def _is_split_date(name: str, cells: Sequence[str]) -> bool:
+    dates = written_dates.find(", ".join(cells))
+    if not dates or written_dates.find(", ".join(cells[:-1])):
+        return False
+    return dates[0].start == 0 or (name.startswith("dat") and not labels.has_words(cells[0]))
 
 
 def _date_columns(header: Header, rows: Sequence[Row]) -> tuple[str, str]:
