@@ -125,7 +125,7 @@ def _is_split_date(name: str, cells: Sequence[str]) -> bool:
     dates = written_dates.find(", ".join(cells))
     if not dates or written_dates.find(", ".join(cells[:-1])):
         return False
-    return dates[0].start == 0 or (name.startswith("dat") and not labels.has_words(cells[0]))
+    return dates[0].start == 0 or (name.endswith(("date", "datum")) and not labels.has_words(cells[0]))
 
 
 def _date_columns(header: Header, rows: Sequence[Row]) -> tuple[str, str]:
