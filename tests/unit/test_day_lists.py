@@ -37,6 +37,7 @@ def ics(*events):
         "Holiday,Day,Date\nEve,Friday,December 24, 2027",
         "Name,Date\nEve,Friday, December 24, 2027",
         "1, 2027-12-24, Eve",
+        "date,is_holiday\n46744.0,0.0\n46745.0,1.0",
         "Date,Reason\nDecember 24, 2027,Christmas Eve",
         *("1955/1/1\n2027/12/24", "Plant 2 closures\nDate,Reason\n2027-12-24,Store 12 closed\n\nSubject to change,"),
         *("# Exported: 2026-11-30\n#,Date,Name\n1,2027-12-24,Eve", "Когда;Что\n24.12.2027;Сочельник"),

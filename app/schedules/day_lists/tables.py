@@ -28,7 +28,7 @@ _CLOSED, _OPEN = r"(is ?)?(holiday|closed|day ?off|off ?day)|是否放假", r"(i
 _SCOPE = r"^is ?(holi|closed|open|work)|state|region|province|jurisdiction|count(r|ie)|land|zone|site|location|status"
 _BOOKKEEPING = r"created|updated|modified|changed|reminder|erinnerung|priva"
 _ALL_DAY = r"all ?day.*|ganztägig.*"
-_SERIAL = re.compile(r"[3-7]\d{4}(\.0+)?")
+_SERIAL = re.compile(r"[3-7]\d{4}")
 _SERIAL_ZERO = date(1899, 12, 30)
 
 
@@ -114,9 +114,9 @@ def _row(names: Sequence[str], cells: list[str]) -> Row:
             if _is_split_date(name, cells[position : position + count + 1]):
                 cells[position : position + count + 1] = [", ".join(cells[position : position + count + 1])]
                 break
-        cell = cells[position]
+        cell = re.sub(r"(?i)^(\d+)\.0*(e\+?0+)?$", r"\1", cells[position])  # some programs save 1 as 1.0
         if _SERIAL.fullmatch(cell) and re.fullmatch(_DATE, name):  # a spreadsheet has saved the date as a number
-            cell = str(_SERIAL_ZERO + timedelta(days=float(cell)))
+            cell = str(_SERIAL_ZERO + timedelta(days=int(cell)))
         row[name if name and name not in row else f"{name} {position + 1}".strip()] = cell
     return row | {"further notes": ", ".join(filter(None, cells[len(names) :]))}
 
@@ -145,7 +145,7 @@ def _may_change_days(name: str, values: set[str]) -> bool:
     if re.search(f"{_BOOKKEEPING}|{_ALL_DAY}", name) or values == {""}:
         return False
     if re.search(r"\b(days|duration|length|tage|dauer)\b", name):
-        return not values <= {"", "1", "1.0"}
+        return not values <= {"", "1"}
     marks = {value for value in values if value in _YES | _NO or re.fullmatch("[a-z✓✔-]?", value)}
     is_flag = marks == values and not values <= {"1", "2"} and not values <= {"", "-"}
     return len(values) > 1 and (is_flag or bool(values & _NO - {"0"}) or re.search(_SCOPE, name) is not None)
