@@ -68,3 +68,7 @@ def test_a_json_file_is_read_as_json(path):
 def test_a_mistake_in_a_json_file_is_refused(text, words):
     with pytest.raises(CliError, match=f"a.json: invalid JSON: .*{words}"):
         read(text, "a.json")
+
+
+def test_a_word_of_a_command_keeps_its_exponent_as_text():
+    assert read("kwargs: {argv: [train, --rate, 1e-5]}") == [{"kwargs": {"argv": ["train", "--rate", "1e-5"]}}]
