@@ -170,11 +170,11 @@ class _Loader(yaml.SafeLoader):
                 return None
             case "scalar", "str" | "timestamp" | "value" | "merge":
                 return self._text(node)
-            case "scalar", "float" if keys == ("kwargs", "argv") and EXPONENT.fullmatch(node.value):
-                return self._text(node)  # the words of a command are texts
             case "scalar", "bool" | "int" | "float":
                 is_time = _is_argument(keys) and ":" in node.value  # in other fields, 1:30 is a duration
-                return self._text(node) if is_time or _is_text(keys) else self._number_or_boolean(node, keys)
+                is_word = keys == ("kwargs", "argv") and EXPONENT.fullmatch(node.value)  # a command takes only texts
+                is_text = is_time or is_word or _is_text(keys)
+                return self._text(node) if is_text else self._number_or_boolean(node, keys)
         raise self._error(node, f"the tag {node.tag} is not supported here. Put quotes around text")
 
     def _mapping(self, node: yaml.Node, keys: Keys) -> Json:

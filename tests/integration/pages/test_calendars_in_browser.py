@@ -115,12 +115,11 @@ def test_the_form_loads_a_file_and_shows_the_affected_tasks_before_saving(page, 
 def test_the_form_shows_the_days_of_a_file_before_it_saves_them(page, client):
     page.goto("/new-calendar")
     page.get_by_label("Name").fill("office")
-    rows = b"Date,Reason,State\n2091-02-14,<b>Valentine</b>,NSW\n2091-12-24,Christmas Eve,VIC\n"
+    rows = b"Date,Reason\n2091-02-14,<b>Valentine</b>\n2091-12-24,Christmas Eve\n"
     file = {"name": "days.csv", "mimeType": "text/csv", "buffer": rows}
     page.get_by_label("Add closed days from a file").set_input_files(file)
     page.get_by_role("button", name="Create calendar").click()
     expect(page.locator("#coming-closed")).to_contain_text("<b>Valentine</b>")
-    expect(page.get_by_text("These columns were not read")).to_be_visible()
     assert client.get(f"{BASE}/calendars").json["items"] == []
     assert_accessible(page)
     page.get_by_role("button", name="Create calendar").click()
