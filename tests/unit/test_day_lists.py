@@ -37,6 +37,8 @@ def ics(*events):
         "Holiday,Day,Date\nEve,Friday,December 24, 2027",
         "Name,Date\nEve,Friday, December 24, 2027",
         "1, 2027-12-24, Eve",
+        "2027-12-24 Office closed, reopens on Monday",
+        "Date,Name\n2027-12-24,A\n2027-12-24,B",
         "date,is_holiday\n46744.0,0.0\n46745.0,1.0",
         "Date,Reason\nDecember 24, 2027,Christmas Eve",
         *("1955/1/1\n2027/12/24", "Plant 2 closures\nDate,Reason\n2027-12-24,Store 12 closed\n\nSubject to change,"),

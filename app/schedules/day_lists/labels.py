@@ -12,8 +12,8 @@ NUMBER = re.compile(r"(?<!\w)(?<!\bday )(\d\d?(?!\d)|\d{5})", re.IGNORECASE)
 """A number that may be a further day or a duration, unlike those in `Q1`, `Day 2` and `Armistice 1918`."""
 DURATION = re.compile(r"\d ?(\w+ )?(days|weeks?|tage|wochen?|jours|días)\b")
 WORKING_DAY = re.compile(
-    r"(?<!non.)(?<!no )(?<!not )\b(work(ing)? ?day|(re)?opens?|not closed|except|cancell?ed|observance|gedenktag)\b"
-    r"|^(no|false)\b(?! )|[补補上(]班",
+    r"(?<!non.)(?<!no )(?<!not )\b(work(ing)? ?day|not closed|except|cancell?ed|observance|gedenktag)\b"
+    r"|^(?!.*\bclosed\b).*\b(re)?opens?\b|^(no|false)\b(?! )|[补補上(]班",
     re.IGNORECASE,
 )
 

@@ -147,6 +147,8 @@ def _may_change_days(name: str, values: set[str]) -> bool:
     if re.search(r"\b(days|duration|length|tage|dauer)\b", name):
         return not values <= {"", "1"}
     marks = {value for value in values if value in _YES | _NO or re.fullmatch("[a-z✓✔-]?", value)}
+    if re.search(_LABEL, name) and not re.fullmatch(_CLOSED, name):  # a name may be one letter
+        marks &= _YES | _NO
     is_flag = marks == values and not values <= {"1", "2"} and not values <= {"", "-"}
     return len(values) > 1 and (is_flag or bool(values & _NO - {"0"}) or re.search(_SCOPE, name) is not None)
 
