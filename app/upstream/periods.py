@@ -80,6 +80,8 @@ class Period:
     """See `time_of`."""
     previous_end: datetime
     """When the previous run of the wait ended. It begins the period of a task that has no further slots."""
+    opened_at: datetime = timezones.MAX_TIME
+    """When the wait's run was recorded or retried. From then until `previous_end`, runs count for the previous one."""
     shares_start: bool = False
     """Whether one manual run has started both the wait and this task. Its slot is `at`, and earlier runs are old."""
     earliest: datetime | None = None
@@ -118,7 +120,7 @@ class Period:
             self.next_slots[slot] = timetable(self.first, self.at).next_after(slot)
         if following := self.next_slots[slot]:
             return following > self.due_by and slot < self.end
-        return slot >= min(self.at, self.previous_end) or awaited.runs_once(self.first)
+        return slot >= self.previous_end or self.at <= slot < self.opened_at or awaited.runs_once(self.first)
 
     def choose(self, runs: Sequence[Any]) -> list[Any]:
         """Return those runs of the first task that count. `runs` are the nearest ones, by slot."""

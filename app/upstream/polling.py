@@ -132,6 +132,7 @@ def _period(wait: Wait, task: Any, tasks: awaited.Tasks, starts: Mapping[Any, li
         first=tasks.first_of(task),
         at=wait.run.scheduled_for if shares_start else periods.time_of(wait.run, own and tasks.first_of(own)),
         previous_end=wait.run.previous_end,
+        opened_at=wait.run.opened_at,
         shares_start=shares_start,
     )
 
@@ -151,7 +152,7 @@ def _ask(shard: int, query: reading.Query) -> Sequence[Any] | None:
 # The timeout starts again with a manual retry.
 _RUNS = text(f"""
     SELECT position, run.* FROM {reading.WANTED.format("uuid")} (task, slot, id, position), LATERAL (
-        SELECT scheduled_for, planned_for, wait_scope, tasks.queue, labels,
+        SELECT scheduled_for, planned_for, wait_scope, tasks.queue, labels, greatest(fired_at, retried_at) AS opened_at,
             greatest('0', coalesce(attempt_started_at, statement_timestamp()) - (
                 SELECT min(started_at) FROM attempts
                 WHERE run_id = own.id AND scheduled_for = own.scheduled_for

@@ -225,7 +225,7 @@ def test_the_coming_slots_of_a_follower_respect_each_task_before_it(system, extr
 
 
 def test_an_outcome_that_is_left_out_at_the_end_of_a_pause_opens_an_incident(system, extract):
-    load = slow_follower(system, seconds=30)
+    load = slow_follower(system, seconds=30, catchup={"policy": "latest"})
     system.post(f"/tasks/{extract['id']}/run")
     system.run_for(2)
     system.post(f"/tasks/{load['id']}/pause")

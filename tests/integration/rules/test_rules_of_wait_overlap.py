@@ -1,4 +1,4 @@
-"""A wait for a failed period costs the following periods only with `overlap: skip`."""
+"""A wait for a failed period delays the following periods, but loses none."""
 
 import pytest
 from support import obstacles
@@ -25,16 +25,22 @@ def every_period(system, second):
     return {"type": "interval", "every": 10, "anchor": system.clock.at(second)}
 
 
-def test_the_missed_incident_of_a_wait_advises_the_policy_that_saves_the_next_periods(system):
+def test_the_periods_behind_a_failed_one_are_checked_after_its_timeout(system):
     rates = system.create(name="rates", target="debug.fail", schedule=every_period(system, 1))
     system.create(name="orders", schedule=every_period(system, 2))
-    wait = system.create(target=WAIT, kwargs={"tasks": ["orders", "rates"]}, timeout=7200, schedule=after("orders"))
+    wait = system.create(target=WAIT, kwargs={"tasks": ["orders", "rates"]}, timeout=33, schedule=after("orders"))
     system.run_for(6)
     system.patch(f"/tasks/{rates['id']}", target="debug.echo")
-    system.run_for(10)
-    [incident] = [each for each in system.get("/incidents", task_id=wait["id"])["items"] if each["kind"] == "missed"]
-    assert "`overlap: allow`" in incident["note"]
-    assert "catch-up" not in incident["note"]
-    system.patch(f"/tasks/{wait['id']}", overlap="allow")
-    system.run_for(12)
-    assert [run["state"] for run in system.runs(wait)] == ["running", "skipped", "succeeded"]
+    system.run_for(35)
+    assert [run["state"] for run in system.runs(wait)] == ["failed", "succeeded", "succeeded", "succeeded"]
+
+
+@pytest.mark.thorough
+def test_one_run_of_a_manual_input_ends_only_one_of_the_waiting_periods(system):
+    approval = system.create(name="approval", schedule={"type": "manual"})
+    system.create(name="orders", schedule=every_period(system, 2))
+    wait = system.create(target=WAIT, kwargs={"tasks": ["orders", "approval"]}, timeout=7200, schedule=after("orders"))
+    system.run_for(25)
+    system.post(f"/tasks/{approval['id']}/run")
+    system.run_for(15)
+    assert [run["state"] for run in system.runs(wait)].count("succeeded") == 1

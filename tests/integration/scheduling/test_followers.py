@@ -174,7 +174,7 @@ def test_a_new_follower_is_backfilled_with_the_past_results(client, register, ex
 
 @pytest.mark.parametrize(("overlap", "second"), [("skip", ("skipped", None)), ("queue", ("pending", "run"))])
 def test_a_follower_keeps_its_overlap_policy(client, register, extract, overlap, second):
-    load = register(schedule=after("extract"), overlap=overlap)
+    load = register(schedule=after("extract"), overlap=overlap, catchup={"policy": "latest"})
     succeed(start(client, extract))
     fire_followers()
     claimed(runs_of(load)[0])
@@ -200,7 +200,7 @@ def test_a_follower_waits_for_its_limit_and_completes_at_max_runs(client, regist
     assert client.get(f"{TASKS}/{load['id']}").json["state"] == "completed"
 
 
-@pytest.mark.parametrize(("since", "states"), [("now", ["skipped", "skipped"]), ("last", ["skipped", "pending"])])
+@pytest.mark.parametrize(("since", "states"), [("now", ["skipped", "skipped"]), ("last", ["pending", "pending"])])
 def test_a_paused_follower_records_skipped_runs(client, extract, load, since, states):
     client.post(f"{TASKS}/{load['id']}/pause")
     for _ in range(2):
