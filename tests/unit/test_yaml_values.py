@@ -71,4 +71,5 @@ def test_a_mistake_in_a_json_file_is_refused(text, words):
 
 
 def test_a_word_of_a_command_keeps_its_exponent_as_text():
+    assert read("kwargs: {env: {RATE: 1e-5}}") == [{"kwargs": {"env": {"RATE": "1e-5"}}}]
     assert read("kwargs: {argv: [train, --rate, 1e-5]}") == [{"kwargs": {"argv": ["train", "--rate", "1e-5"]}}]

@@ -33,6 +33,9 @@ UNTYPED_FIELDS = {*ARGUMENT_FIELDS, "message_headers"}
 EXPONENT = re.compile(r"(?![\de]{7,}$)[-+]?(\d+\.?\d*|\.\d+)[eE][-+]?\d+$", re.ASCII)
 """A number such as 1e-5, which YAML 1.1 reads as text. The hash of a commit, such as 12e3456, stays text."""
 
+TEXT_ARGUMENTS = {("kwargs", name) for name in ("argv", "env", "headers")}
+"""The arguments of built-in targets that take only texts."""
+
 _TAG = "tag:yaml.org,2002:"
 _AMBIGUOUS = re.compile(r"yes|no|on|off|-?0[\d_]+|\+\d+|-?\d+\.\d+0|-?0\d+\.\d*|0[xb]\w+|.*:.*", re.IGNORECASE)
 """Values that are often meant as text, such as the country NO, a postcode, a phone number or the version 3.10."""
@@ -172,7 +175,7 @@ class _Loader(yaml.SafeLoader):
                 return self._text(node)
             case "scalar", "bool" | "int" | "float":
                 is_time = _is_argument(keys) and ":" in node.value  # in other fields, 1:30 is a duration
-                is_word = keys == ("kwargs", "argv") and EXPONENT.fullmatch(node.value)  # a command takes only texts
+                is_word = keys[:2] in TEXT_ARGUMENTS and EXPONENT.fullmatch(node.value)
                 is_text = is_time or is_word or _is_text(keys)
                 return self._text(node) if is_text else self._number_or_boolean(node, keys)
         raise self._error(node, f"the tag {node.tag} is not supported here. Put quotes around text")
