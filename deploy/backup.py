@@ -25,6 +25,7 @@ from app.db import connection_limits, connections, ownership, schema, shards
 from deploy import embedded_stores, locations, pipes
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, postgres_tools
+from deploy.local.databases.database import refuse_foreign
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, data_files, interrupts, report_errors
 from deploy.service import accounts
@@ -70,6 +71,7 @@ def database(data: Path) -> Iterator[str]:
     except ValueError as exc:
         raise StartError(str(exc)) from None
     if url is not None:
+        refuse_foreign(os.environ, data)
         yield url
         return
     is_started = False

@@ -73,6 +73,7 @@ def serve(
     forks.restore_environment()
     inherited = dict(os.environ)
     settings_file.load(data)
+    database.refuse_foreign(os.environ, data)
     if (mode.shards or 1) > 1 and (machines := register.read(data)) and machines.passwords:
         raise StartError("--shards: joined machines work only without shards. Remove them first")
     start_report.small_memory(is_service=mode.is_service)
@@ -161,6 +162,7 @@ def _open_ports(ports: Ports) -> None:
 
 
 def _prepare_database(data: Path, config: Configuration, processes: Processes) -> None:
+    database.refuse_foreign(config.env, data)  # again, because PostgreSQL may have been starting
     for shard, url in enumerate(config.settings.database_urls):
         upgrade.back_up_if_outdated(url.get_secret_value(), data, start_report.step, shard)
     start_report.step("migrating the database")

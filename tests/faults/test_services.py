@@ -102,10 +102,10 @@ def do_main_job(running):
 
 def back_up_and_restore(url, folder):
     services.grant(url)
-    run("-m", "deploy.backup", folder, DATABASE_URL=services.as_user(url, "punctual_backup"))
+    run("-m", "deploy.backup", folder, PUNCTUAL_DATABASE_URL=services.as_user(url, "punctual_backup"))
     with psycopg.connect(url) as owner:
         owner.execute("DELETE FROM tasks")
-    run("-m", "deploy.restore", "--force", *folder.glob("*.dump"), DATABASE_URL=url)
+    run("-m", "deploy.restore", "--force", *folder.glob("*.dump"), PUNCTUAL_DATABASE_URL=url)
     services.grant(url)
     with psycopg.connect(services.as_user(url, "punctual_web")) as web:
         assert web.execute("SELECT FROM tasks WHERE name ~ '^once'").rowcount == 10

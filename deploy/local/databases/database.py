@@ -1,19 +1,23 @@
 """Single queries of the supervisor. It keeps no connection, because its forks would inherit it."""
 
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import psycopg
 from pydantic import SecretStr
 from sqlalchemy import NullPool, create_engine, make_url
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.orm import Session
 
 from app import errors
-from app.db import connection_limits, connections
+from app.db import connection_limits, connections, schema
 from app.db.engine import CONNECT_ARGS
+from app.settings import formats, variables
+from deploy.local import data_folder
+from deploy.local.supervisor import StartError
 
 CONNECT_OPTIONS: dict[str, Any] = {
     **CONNECT_ARGS,
@@ -30,6 +34,14 @@ SETTINGS = {"statement_timeout": "5s", "jit": "off"}
 
 LIMIT_CHECK_INTERVAL = 2.0
 """Seconds between two checks of the connection limit, because each takes a connection for a moment."""
+
+# Providers install extensions into new databases, and some of those have tables.
+HAS_TABLES = """
+    SELECT EXISTS (
+        SELECT FROM pg_class WHERE relkind IN ('r', 'p') AND relnamespace::regnamespace::text !~ '^(pg_|information_)'
+            AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = pg_class.tableoid AND objid = oid AND deptype = 'e')
+    )
+"""
 
 
 class LimitWatch:
@@ -74,6 +86,24 @@ def query(database_url: SecretStr, text: str, *parameters: object) -> list[Any] 
             return connection.execute(text, parameters).fetchall()
     except psycopg.Error:
         return None
+
+
+def refuse_foreign(env: Mapping[str, str], data: Path) -> None:
+    """Raise StartError if only the common name DATABASE_URL gives a database that is probably a project's."""
+    with suppress(ValueError, ArgumentError, psycopg.Error):  # the step that needs the database reports these
+        if variables.read_variable("PUNCTUAL_DATABASE_URL", env) or not variables.read_variable("DATABASE_URL", env):
+            return
+        url = variables.read_setting("DATABASE_URL", env) or ""
+        if not url.startswith(formats.DATABASE_SCHEMES):
+            return
+        with connect(SecretStr(url), connect_timeout="10") as connection:  # as long as a migration waits
+            is_ours = schema.version_table(connection.execute)
+            [(has_tables,)] = connection.execute(HAS_TABLES)
+        if not is_ours and (has_tables or data_folder.has_own(data, data_folder.POSTGRESQL)):
+            raise StartError(
+                "DATABASE_URL names a database without Punctual's tables. Nothing was changed. If it is your"
+                " project's, unset it for Punctual. If Punctual should use it, name it in PUNCTUAL_DATABASE_URL"
+            )
 
 
 @contextmanager

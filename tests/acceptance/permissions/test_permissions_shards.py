@@ -37,7 +37,9 @@ def as_role(url, role):
 
 
 def settings_of(servers, role):
-    return {"DATABASE_URL": as_role(servers[0], role), "PUNCTUAL_SHARD_URLS": as_role(servers[1], role)}
+    first, second = (as_role(url, role) for url in servers)
+    # the prefixed name wins over the settings.env of the clone
+    return {"DATABASE_URL": first, "PUNCTUAL_DATABASE_URL": first, "PUNCTUAL_SHARD_URLS": second}
 
 
 def punctual(servers, *words):

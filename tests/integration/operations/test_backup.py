@@ -236,7 +236,7 @@ def test_a_failed_restore_changes_nothing(backup_file, working, tmp_path, monkey
 @pytest.mark.slow
 def test_a_restore_that_is_stopped_changes_nothing(backup_file, working, tmp_path, monkeypatch):
     use_program("pg_restore", tmp_path, monkeypatch, f"{WHILE_LOADING} touch loading; sleep 100")
-    argv = [sys.executable, "-m", "deploy.restore", "--force", backup_file]
+    argv = [sys.executable, "-m", "deploy.restore", "--force", backup_file, "--data", tmp_path / "data"]
     with subprocess.Popen(argv, cwd=ROOT, env=os.environ | {"DATABASE_URL": working}) as running:
         poll((tmp_path / "loading").exists, within=60)
         running.terminate()
@@ -309,7 +309,7 @@ def test_a_backup_from_the_future_does_not_prevent_new_ones(database, folder):
 
 @pytest.mark.slow
 def test_with_every_a_backup_is_made_immediately_and_the_command_waits_until_it_is_stopped(database, folder):
-    argv = [sys.executable, "-m", "deploy.backup", folder, "--every", "24"]
+    argv = [sys.executable, "-m", "deploy.backup", folder, "--every", "24", "--data", folder / "data"]
     env = os.environ | {"DATABASE_URL": database}
     with subprocess.Popen(
         argv, cwd=ROOT, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -355,7 +355,7 @@ def test_a_missing_program_is_named_with_the_package_to_install():
 def test_the_commands_make_and_restore_a_backup(backup_file, database, empty, folder):
     def call(module, url, *words, code=0):
         env = os.environ | {"DATABASE_URL": url}
-        argv = [sys.executable, "-m", module, *map(str, words)]
+        argv = [sys.executable, "-m", module, *map(str, words), "--data", folder / "data"]
         result = subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
         assert result.returncode == code, result.stderr
         return result
