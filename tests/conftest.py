@@ -40,18 +40,6 @@ CHROMIUM_OPTIONS = [
     "--no-first-run",
 ]
 
-# These would win over the URLs of the tests, which would then empty the servers of a real system.
-for _name in (
-    "PUNCTUAL_DATABASE_URL",
-    "PUNCTUAL_DATABASE_READ_URL",
-    "PUNCTUAL_REDIS_URL",
-    "PUNCTUAL_SESSION_KEY",
-    "PUNCTUAL_SESSION_KEY_FALLBACK",
-    "PUNCTUAL_SECRET_KEY",
-):
-    os.environ.pop(_name, None)
-    os.environ.pop(f"{_name}_FILE", None)
-
 # Child processes import the drill and the targets of the tests.
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(ROOT / "tests"), os.environ.get("PYTHONPATH")]))
 
@@ -234,7 +222,7 @@ def analyze(database):
             execute(f"ALTER TABLE {table} {change}")
 
     db.engines().dispose()  # the connections of earlier tests could still report their changes
-    alter_tables("SET (autovacuum_enabled = false)")  # it stays on in a server that DATABASE_URL names
+    alter_tables("SET (autovacuum_enabled = false)")  # it stays on in a server that TEST_DATABASE_URL names
     execute(f"TRUNCATE tasks, task_terms, runs; {tables.FORGET_STATISTICS}")
     yield lambda table: execute(f"ANALYZE {table}")
     alter_tables("RESET (autovacuum_enabled)")
@@ -271,7 +259,7 @@ def chromium() -> Iterator[Browser]:
 def rabbitmq() -> str:
     """Return the URL of a RabbitMQ, for tests that need AMQP."""
     url = GIVEN["BROKER_URL"] or ""
-    need("RabbitMQ in the BROKER_URL of script/test", there=url.startswith("amqp"))
+    need("RabbitMQ in TEST_BROKERS", there=url.startswith("amqp"))
     return url
 
 

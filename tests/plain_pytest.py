@@ -5,18 +5,17 @@ pyproject.toml loads this plugin before conftest.py, because Punctual's modules 
 
 import json
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
 
+import given_servers
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
-URL_VARIABLE = re.compile(r"(PUNCTUAL_)?(DATABASE|DATABASE_READ|REDIS|BROKER|SHARD)_URLS?(_FILE)?")
 
 USE_GIVEN = "TEST_GIVEN_SERVERS"
-"""Set by `script/test`. Otherwise the URLs in the environment may name real servers, which the tests would empty."""
+"""Set by `script/test`, which has replaced the URLs in the environment."""
 
 REPORT_AND_WAIT = "import json, os, sys; print(json.dumps(dict(os.environ)), flush=True); sys.stdin.read()"
 """Keeps the servers running until its input is closed, which also happens if pytest is killed."""
@@ -29,8 +28,10 @@ def pytest_load_initial_conftests(early_config):
         os.environ["PATH"] = os.pathsep.join([programs, *os.get_exec_path()])
     if os.environ.get(USE_GIVEN):
         return
-    for name in list(filter(URL_VARIABLE.fullmatch, os.environ)):
-        del os.environ[name]
+    if "PYTEST_XDIST_WORKER" in os.environ:  # workers cannot share a server, because tests empty it
+        given_servers.forget_foreign()
+    else:
+        given_servers.use_named()
     if needs_servers(early_config):
         start_servers(early_config)
 

@@ -75,8 +75,8 @@ jobs:
         image: redis:${{ matrix.redis }}
         options: --health-cmd "redis-cli ping" --health-interval 5s --health-timeout 5s --health-retries 20
     env:
-      DATABASE_URL: postgresql+psycopg://postgres@postgres:5432/postgres
-      REDIS_URL: redis://redis:6379/0
+      TEST_DATABASE_URL: postgresql+psycopg://postgres@postgres:5432/postgres
+      TEST_REDIS_URL: redis://redis:6379/0
       PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0

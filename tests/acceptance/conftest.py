@@ -102,7 +102,7 @@ def make_stack(all_stacks):
 def stack(request, all_stacks):
     """The stack that test modules share, with Redis or RabbitMQ as its broker."""
     if request.param == "rabbitmq":
-        need("RabbitMQ in the BROKER_URL of script/test", there=GIVEN["BROKER_URL"].startswith("amqp"))
+        need("RabbitMQ in TEST_BROKERS", there=GIVEN["BROKER_URL"].startswith("amqp"))
     return all_stacks.share(request.param)
 
 

@@ -27,7 +27,7 @@ WITHIN = 60
 @pytest.fixture(scope="module", params=BROKERS)
 def system(request, make_stack):
     if request.param == "rabbitmq":
-        need("RabbitMQ in the BROKER_URL of script/test", there=GIVEN["BROKER_URL"].startswith("amqp"))
+        need("RabbitMQ in TEST_BROKERS", there=GIVEN["BROKER_URL"].startswith("amqp"))
     stack = make_stack(request.param)
     stack.env |= TARGETS
     for name in ("ledger", "detour"):

@@ -44,7 +44,7 @@ def packages(tmp_path_factory):
 @pytest.fixture(params=list(setups.parameters()))
 def pair(request, stack_on, packages, tmp_path):
     setup = request.param
-    need("RabbitMQ: set BROKER_URL to an amqp:// address", there=setup.broker in {"redis", BROKER})
+    need("RabbitMQ: set TEST_BROKERS to an amqp:// address", there=setup.broker in {"redis", BROKER})
     stack = stack_on(setup.broker)
     pair = Pair(stack, setup, tmp_path, setups.install(setup, packages))
     try:

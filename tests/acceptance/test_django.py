@@ -98,7 +98,7 @@ class Site:
 @pytest.fixture(scope="module", params=["redis", "rabbitmq"])
 def site(request, make_stack, tmp_path_factory):
     if request.param == "rabbitmq":
-        need("RabbitMQ in the BROKER_URL of script/test", there=GIVEN["BROKER_URL"].startswith("amqp"))
+        need("RabbitMQ in TEST_BROKERS", there=GIVEN["BROKER_URL"].startswith("amqp"))
     site = Site(make_stack(request.param), tmp_path_factory.mktemp("site") / "notes")
     # before Punctual has ever run
     site.revoked, site.early = site.shell(

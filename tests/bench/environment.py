@@ -206,10 +206,10 @@ def _stock() -> dict[str, str]:
 
 def _check_empty() -> None:
     if keys := client().dbsize():
-        raise ForeignData(NOT_EMPTY_ERROR.format(name=f"the Redis database of REDIS_URL, with {keys} keys,"))
+        raise ForeignData(NOT_EMPTY_ERROR.format(name=f"the Redis database of TEST_REDIS_URL, with {keys} keys,"))
     for queue in _queues():
         if _messages(queue):
-            raise ForeignData(NOT_EMPTY_ERROR.format(name=f"queue {queue!r} of BROKER_URL"))
+            raise ForeignData(NOT_EMPTY_ERROR.format(name=f"queue {queue!r} of TEST_BROKERS"))
 
 
 def _queues() -> tuple[str, ...]:

@@ -1,7 +1,7 @@
 """Lists, pages and chores with 1,000,000 tasks against 100,000. Two processes measure each of them in turns.
 
-Both databases are aged by `bench.history`. With BENCH_KEEP=1 they stay on the server of DATABASE_URL, and the rounds of
-the next three hours need not fill them again.
+Both databases are aged by `bench.history`. With BENCH_KEEP=1 they stay on the server of TEST_DATABASE_URL, and the
+rounds of the next three hours need not fill them again.
 """
 
 import multiprocessing

@@ -1,6 +1,6 @@
 """Ages a database: it gets the tasks, runs and records that a year of use leaves.
 
-    PYTHONPATH=tests DATABASE_URL=... python -m bench.history 1000000 --runs 3000000
+    PYTHONPATH=tests TEST_DATABASE_URL=... python -m bench.history 1000000 --runs 3000000
 
 Of the tasks, 70 % are reminders for the next 90 days, 25 % are completed reminders, and 5 % are daily. A further tenth
 are deleted reminders. No task is due for three hours. The same sizes give the same rows.
@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import given_servers
 import psycopg
 from psycopg import sql
 
@@ -287,13 +288,14 @@ def task_count(text: str) -> int:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench.history", description="Age the database of DATABASE_URL.")
+    parser = argparse.ArgumentParser(prog="python -m bench.history", description="Age the database of TEST_DATABASE_URL.")
     parser.add_argument("tasks", type=task_count, metavar="TASKS")
     parser.add_argument("--runs", type=int, help=f"finished runs (default: {RUNS_PER_TASK} for each task)")
     parser.add_argument("--url", default="", help="let half of the tasks call this server (default: only functions)")
     options = parser.parse_args()
+    given_servers.use_named()
     if not os.environ.get("DATABASE_URL"):
-        parser.error("set DATABASE_URL to a new, migrated database")
+        parser.error("set TEST_DATABASE_URL to a new, migrated database")
     try:
         fill(options.tasks, options.runs, url=options.url)
     except environment.ForeignData as exc:

@@ -140,7 +140,7 @@ def _backends() -> list[psutil.Process]:
             WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()
         """).fetchall()
     if not all(psutil.pid_exists(pid) and "postgres" in psutil.Process(pid).name() for (pid,) in rows):
-        raise environment.NotReached("PostgreSQL must run on this machine. Omit DATABASE_URL to start one.")
+        raise environment.NotReached("PostgreSQL must run on this machine. Omit TEST_DATABASE_URL to start one.")
     return [psutil.Process(pid) for (pid,) in rows]
 
 

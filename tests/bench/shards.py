@@ -1,6 +1,6 @@
 """The load of the busiest PostgreSQL server with one, two and four shards, and the pause of a split.
 
-Each shard gets an embedded server, even if DATABASE_URL is set.
+Each shard gets an embedded server, even if TEST_DATABASE_URL is set.
 """
 
 import os

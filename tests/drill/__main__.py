@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+import given_servers
 from manual.measured import store
 
 from deploy.local.supervisor import StartError, interrupts
@@ -133,4 +134,5 @@ def _log(line: str) -> None:
 
 
 if __name__ == "__main__":
+    given_servers.use_named()
     sys.exit(main())

@@ -362,7 +362,7 @@ def _migrate(stack: Stack, root: Path) -> None:
 
 def split(env: Mapping[str, str]) -> str:
     """Run `punctual shards split --yes`, and return its output. May raise StartError."""
-    command = [sys.executable, "-m", "punctual.cli", "shards", "split", "--yes"]
+    command = [sys.executable, "-m", "punctual.cli", "shards", "split", "--yes", "--data", env[supervisor.DATA_VARIABLE]]
     result = subprocess.run(command, cwd=ROOT, env=env, check=False, capture_output=True, text=True)
     if result.returncode:
         raise StartError(f"the split failed: {result.stderr.strip()}")
@@ -385,7 +385,7 @@ def usual_stores(folder: Path, exit_stack: ExitStack, database_folder: Path | No
     if servers.has_rabbitmq():
         rabbitmq, broker_url = exit_stack.enter_context(servers.rabbitmq(folder))
     elif not broker_url.startswith("amqp://"):
-        raise StartError("no RabbitMQ: install rabbitmq-server, or set BROKER_URL to an unused virtual host")
+        raise StartError("no RabbitMQ: install rabbitmq-server, or set TEST_BROKERS to an unused virtual host")
     return Stack(
         folder=folder,
         database=database,

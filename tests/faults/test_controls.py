@@ -319,7 +319,7 @@ def starting(tmp_path_factory):
 
 @pytest.fixture
 def stocked(starting):
-    need("RabbitMQ: set BROKER_URL to an amqp:// address", there=starting)
+    need("RabbitMQ: set TEST_BROKERS to an amqp:// address", there=starting)
     poll(lambda: starting.said("worker", " ready."), within=30)
     return starting
 

@@ -41,7 +41,7 @@ def has_a_broker():
 
 @pytest.fixture(scope="module")
 def a_broker():
-    need("RabbitMQ: install rabbitmq-server, or set BROKER_URL to an amqp:// address", there=has_a_broker())
+    need("RabbitMQ: install rabbitmq-server, or set TEST_BROKERS to an amqp:// address", there=has_a_broker())
 
 
 @pytest.fixture(scope="module")

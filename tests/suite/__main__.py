@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import ExitStack
 
+import given_servers
 import levels
 
 from app import machine
@@ -111,6 +112,7 @@ def run(chosen_phases, arguments, *, with_lint):
 
 
 def main():
+    given_servers.forget_foreign()
     options = parse_arguments()
     chosen_levels, files, arguments = choose_levels(options), choose_files(options), ["tests"]
     if options.changed:

@@ -233,7 +233,7 @@ def test_the_headline_measures_each_available_broker_once_and_names_it(url, brok
     assert re.findall(r"broker: (\w+)", output.err) == brokers
     assert re.findall(r"broker: (\w+)", output.out) == brokers
     assert [row["broker"] for row in store.load(tmp_path / "all.json")] == brokers
-    assert ("set BROKER_URL" in output.err) == (not url)
+    assert ("set TEST_BROKERS" in output.err) == (not url)
 
 
 def test_only_the_figures_of_the_manual_are_saved(run_bench, monkeypatch, capsys):
@@ -277,7 +277,7 @@ def test_a_run_with_redis_as_the_broker_cannot_be_saved(run_bench, monkeypatch, 
     monkeypatch.delenv("BROKER_URL")
     with pytest.raises(SystemExit):
         run_bench("--save")
-    assert "set BROKER_URL" in capsys.readouterr().err
+    assert "set TEST_BROKERS" in capsys.readouterr().err
 
 
 def test_a_tiny_run_fails_if_it_lacks_a_figure_of_the_manual(run_bench, capsys):

@@ -81,7 +81,7 @@ def redis_port(files, tmp_path_factory):
 def brokers(files):
     """The URL of a virtual host for each user and for the user of the tests."""
     broker_url = GIVEN["BROKER_URL"] or ""
-    need("RabbitMQ: set BROKER_URL to an amqp:// address", there=broker_url.startswith("amqp"))
+    need("RabbitMQ: set TEST_BROKERS to an amqp:// address", there=broker_url.startswith("amqp"))
     need("rabbitmqctl and the right to use it", there=shutil.which("rabbitmqctl"))
     url, vhost = urlsplit(broker_url), f"{PREFIX}vhost"
     ctl = ["rabbitmqctl", "--quiet"]
