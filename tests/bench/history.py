@@ -288,7 +288,9 @@ def task_count(text: str) -> int:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench.history", description="Age the database of TEST_DATABASE_URL.")
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.history", description="Age the database of TEST_DATABASE_URL."
+    )
     parser.add_argument("tasks", type=task_count, metavar="TASKS")
     parser.add_argument("--runs", type=int, help=f"finished runs (default: {RUNS_PER_TASK} for each task)")
     parser.add_argument("--url", default="", help="let half of the tasks call this server (default: only functions)")

@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -362,8 +363,9 @@ def _migrate(stack: Stack, root: Path) -> None:
 
 def split(env: Mapping[str, str]) -> str:
     """Run `punctual shards split --yes`, and return its output. May raise StartError."""
-    command = [sys.executable, "-m", "punctual.cli", "shards", "split", "--yes", "--data", env[supervisor.DATA_VARIABLE]]
-    result = subprocess.run(command, cwd=ROOT, env=env, check=False, capture_output=True, text=True)
+    command = [sys.executable, "-m", "punctual.cli", "shards", "split", "--yes", "--data"]
+    with tempfile.TemporaryDirectory() as data:  # the clone's settings.env may name a real database
+        result = subprocess.run([*command, data], cwd=ROOT, env=env, check=False, capture_output=True, text=True)
     if result.returncode:
         raise StartError(f"the split failed: {result.stderr.strip()}")
     return result.stdout

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 
 import pytest
 from support.ports import free_port
-from support.stores import ROOT
+from support.stores import DATABASE, ROOT, new_database
 
 from deploy import backup, embedded_stores, restore
 from deploy.doctor import machine
@@ -344,3 +344,16 @@ def test_the_backup_of_a_new_server_does_not_look_like_the_one_to_restore(servic
         with backup.connection(urls["DATABASE_URL"]) as connection:
             connection.execute("DROP TABLE tasks CASCADE; CREATE TABLE tasks AS SELECT 'shell.run' AS target")
         assert install(source / "used") == [new]
+
+
+def test_the_database_of_a_project_is_refused_before_the_first_change(service, folder, template, tmp_path):
+    with new_database(f"{DATABASE}_project") as url:
+        with backup.connection(url) as connection:
+            connection.execute("CREATE TABLE orders (id int)")
+        data = tmp_path / "data"
+        data.mkdir()
+        (data / "settings.env").write_text(f"# Punctual\nDATABASE_URL={url}\n")
+        for path in (data, data / "settings.env"):
+            os.chown(path, ACCOUNT.pw_uid, ACCOUNT.pw_gid)
+        assert "name it in PUNCTUAL_DATABASE_URL" in service("install", code=1)
+    assert list(folder.iterdir()) == []

@@ -72,9 +72,7 @@ def test_a_restore_into_the_database_of_a_project_needs_the_prefixed_name(url, d
     assert {"orders", "tasks"} <= set(relations(url))
 
 
-@pytest.mark.parametrize(
-    "words", [("service", "install", "--dry-run"), ("server", "--service"), ("shards", "split", "--yes")]
-)
+@pytest.mark.parametrize("words", [("server", "--service"), ("shards", "split", "--yes")])
 def test_the_common_name_confirms_nothing_in_the_settings_file(url, data, words):
     execute(url, ORDERS)
     data.mkdir()
