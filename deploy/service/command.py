@@ -81,7 +81,8 @@ def install(options: argparse.Namespace) -> None:
     data, user = service.data, service.user
     stored = settings_file.read(data)
     port = options.port or _stored_port(stored)
-    database.refuse_foreign(stored, data)
+    if not units.installed():  # afterwards tasks can edit the settings, so only the service's account may use them
+        database.refuse_foreign(stored, data)
     _warn_of_environment(stored)
     files = _render(service)
     preparation = _preparation(service, stored)

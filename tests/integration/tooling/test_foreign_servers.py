@@ -5,8 +5,9 @@ import subprocess
 
 import pytest
 import redis
-from drill import servers
 from support.stores import ROOT
+
+from drill import servers
 
 pytestmark = pytest.mark.thorough
 
