@@ -42,5 +42,6 @@ def test_one_run_of_a_manual_input_ends_only_one_of_the_waiting_periods(system):
     wait = system.create(target=WAIT, kwargs={"tasks": ["orders", "approval"]}, timeout=7200, schedule=after("orders"))
     system.run_for(25)
     system.post(f"/tasks/{approval['id']}/run")
+    system.advance(1)  # otherwise the first wait would end at the instant of that run
     system.run_for(15)
     assert [run["state"] for run in system.runs(wait)].count("succeeded") == 1
