@@ -160,6 +160,7 @@ class ReportedRuns(StrEnum):
     """The runs whose end is notified."""
 
     NONE = "none"
+    FAILED = "failed"
     WITH_OUTPUT = "with_output"
     ALL = "all"
 

@@ -6,9 +6,10 @@ notification within the hour makes the next one wait longer.
 
 import hashlib
 import json
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -39,6 +40,13 @@ DEFAULT = "default"
 
 PAGERS = "pagers"
 """The key of an audience if only its paging services are notified, to resolve their alerts."""
+
+PAGER_URL = re.compile(
+    r"(pagerduty|pagertree|opsgenie|jira|splunk|victorops|signl4|goalerts?|firehydrant|ilert|squadcast|opsimates?"
+    r"|incidentio)://|https?://[\w.]+\.(victorops\.com|firehydrant\.com|squadcast\.com|incident\.io)/",
+    re.IGNORECASE,
+)
+"""The beginning of a paging service's URL. Beats cannot ask Apprise, which runs only in a separate process."""
 
 TEST = "test"
 """The type of a test notification, and the key of its audience, so that tests delay no other notification."""
@@ -91,8 +99,22 @@ class RecentNotifications:
 def audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:
     """Return the audience of a task's incidents.
 
-    If the task's field `notify` names no recipient, return the audience that the settings name.
+    The readers of `notify.runs` join the default contacts. A task's own webhook or paging service replaces them.
     """
+    own = own_audience(notify, config)
+    if not notify or "runs" not in notify or own.webhook or not config.PUNCTUAL_NOTIFY_ON:
+        return own
+    urls = [url.get_secret_value() for name, url in config.PUNCTUAL_CHANNEL_NAME.items() if name in own.channels]
+    if any(map(PAGER_URL.match, urls)):
+        return own
+    default = own_audience(None, config)
+    email = {address.lower(): address for address in (*own.email, *default.email)}
+    channels = dict.fromkeys((*own.channels, *default.channels))
+    return replace(own, webhook=default.webhook, email=tuple(email.values()), channels=tuple(channels))
+
+
+def own_audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:
+    """Return the contacts that a task names, or else the default contacts."""
     if notify and (notify["webhook"] or notify["email"] or notify["channels"]):
         addresses, channels = sorted(notify["email"]), sorted(notify["channels"])
         return Audience(

@@ -78,7 +78,7 @@ def _take(session: Session, now: datetime, task_ids: list[UUID]) -> Sequence[Any
 
 def _audience(notify: Mapping[str, Any] | None) -> digest.Audience:
     """Leave out the default webhook, because its program may treat every message as an incident."""
-    audience = digest.audience(notify, settings.load())
+    audience = digest.own_audience(notify, settings.load())
     if audience.webhook == digest.DEFAULT:
         return replace(audience, webhook=None)
     return audience
@@ -154,7 +154,7 @@ _TAKE = text(f"""
         WHERE id = taken.task_id AND state IS DISTINCT FROM 'deleted'
         OFFSET 0
     ) AS task
-    WHERE NOT is_sent AND (wanted = 'all' OR wanted = 'with_output' AND EXISTS (
+    WHERE NOT is_sent AND (wanted = 'all' OR wanted = 'failed' AND state = wanted OR wanted = 'with_output' AND EXISTS (
         SELECT FROM output
         WHERE run_id = taken.run_id AND scheduled_for = taken.slot AND attempt = taken.attempt AND part <> {PROGRESS}
             AND content ~ :printed_mark

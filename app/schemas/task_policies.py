@@ -175,8 +175,8 @@ class NotifySchema(RowSchema):
     runs = Choice(
         ReportedRuns,
         metadata={
-            "description": "Send a message with the output when a run succeeds or fails: never, if the run has printed"
-            " or logged something, or always. Paging services and the default webhook get none.",
+            "description": "Send a message with the output when a run ends: never, if the run has failed, if it has"
+            " printed or logged something, or always. Paging services and the default webhook get none.",
             "default": str(ReportedRuns.NONE),
         },
     )

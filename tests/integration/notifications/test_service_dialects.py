@@ -60,9 +60,11 @@ def test_every_service_that_can_resolve_alerts_has_a_known_key():
     program = """
 import apprise
 from app.notifications.transports.apprise_process import ALERT_KEYS
+from app.notifications.digest import PAGER_URL
 for plugin in apprise.plugins.N_MGR.plugins():
     if "map" in plugin.template_args.get("action", {}).get("values", ()):
         print(plugin.__name__, bool(set(plugin.__init__.__code__.co_names) & set(ALERT_KEYS)))
+        print(plugin.__name__, all(PAGER_URL.match(f"{scheme}://") for scheme in apprise.URLBase.schemas(plugin)))
 """
     lines = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True).splitlines()
     assert "NotifyPagerDuty True" in lines

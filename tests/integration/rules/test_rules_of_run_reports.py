@@ -114,6 +114,22 @@ def test_each_address_gets_the_output_of_each_run_once(system, box):
         assert session.scalar(text("SELECT count(*) FROM due_reports")) == 0
 
 
+@pytest.mark.parametrize("runs", ["with_output", "failed"])
+def test_the_default_contacts_keep_the_alerts_and_get_no_output(system, box, sink, runs):
+    system.ended(create(system, {"text": "revenue\n", "failures": 1}, notify={"email": [OWN], "runs": runs}))
+    system.run_for(10)
+    mails(system, box)
+    seen = sorted((to, "revenue" in body(mail)) for [to], mail in box.mails)
+    assert seen == [("ops@example.com", False), (OWN, False), (OWN, True)]
+    assert [json.loads(content)["type"] for _, _, content in sink.posts] == ["incident.opened"]
+
+
+def test_only_failed_runs_are_reported_if_the_task_asks_for_those(system, box):
+    create(system, runs="failed", name="good")
+    create(system, {"text": "hello\n", "failures": 1}, "failed", name="bad")
+    assert [mail["Subject"] for mail in mails(system, box)] == ["[Punctual] Run of bad failed"]
+
+
 def test_the_line_about_sent_calls_is_no_reason_for_a_message(system, box):
     create(system, {"call": "resize"}, name="silent")
     create(system, {"call": "resize", "text": "hello"}, name="prints")
@@ -253,9 +269,9 @@ def test_a_beat_that_replaces_the_workers_sends_only_alerts(system, box):
     system.run_for(6, step=2)
     system.advance(delivery_runs.CLAIM_TIMEOUT.total_seconds())
     system.run_for(12, step=3)
-    assert [mail["Subject"] for _, mail in box.mails] == ["[Punctual] job failed"]
+    assert [mail["Subject"] for _, mail in box.mails] == 2 * ["[Punctual] job failed"]
     system.worker.is_silent = False
-    system.run_until(lambda: len(box.mails) == 2)
+    system.run_until(lambda: len(box.mails) == 3)
 
 
 @pytest.mark.thorough

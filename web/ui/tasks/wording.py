@@ -24,7 +24,11 @@ from web.ui.fields import plain, scripts
 from web.ui.fields.calls import REQUEST
 from web.ui.rendering import blp
 
-REPORTED_RUNS = {"with_output": "A message for each run with output.", "all": "A message for each run."}
+REPORTED_RUNS = {
+    "failed": "A message for each failed run.",
+    "with_output": "A message for each run with output.",
+    "all": "A message for each run.",
+}
 
 OVERLAPS = {"skip": "Skip", "queue": "Wait", "cancel": "Cancel the previous run", "allow": "Start anyway"}
 CATCHUPS = {"latest": "Run only the latest", "all": "Run all missed runs", "none": "Run none"}
@@ -240,6 +244,8 @@ def _contacts(notify: Mapping[str, Any] | None, default_contacts: Sequence[str])
     if notify and not notify["on"]:
         return Setting("Notify", f"{', '.join(contacts)}. {reported} No messages about incidents.")
     text = ", ".join(contacts) + (f", if {', '.join(notify['on'])}." if notify else ".")
+    if notify and reported and notify["email"] and default_contacts and not (own or channels):
+        text += " The default contacts also get the alerts."
     if notify and notify.get("after_failures", 1) > 1:
         text += f" Failures only after {notify['after_failures']} in a row."
     remind_after = (notify or {}).get("remind_after")
