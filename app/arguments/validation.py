@@ -122,6 +122,9 @@ def program_errors(arguments: Arguments) -> Errors:
         yield "cwd", "cwd must be a string."
     if problem := _call_problem(arguments.get("call")):
         yield "call", problem
+    keep_daemons = arguments.get("keep_daemons", False)
+    if not isinstance(keep_daemons, bool) or (keep_daemons and arguments.get("call")):
+        yield "keep_daemons", "keep_daemons must be true or false, and false with call."
 
 
 def _call_problem(call: object) -> str | None:

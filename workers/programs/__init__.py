@@ -113,11 +113,13 @@ async def run(
     *,
     deadline: float,
     on_wait: Callable[[str], None],
+    keep_daemons: bool = False,
 ) -> Ending:
     """Run a program until it and all its descendants have ended. After any exception, end them first.
 
-    Daemons are killed at the monotonic time `deadline` at the latest. `on_wait` gets the names of other leftovers that
-    delay the end. Raise NoRoom or OSError if the program cannot start, and ConnectionError if the reaper was killed.
+    Daemons are killed, or with `keep_daemons` left running, at the monotonic time `deadline` at the latest. `on_wait`
+    gets the names of other leftovers that delay the end. Raise NoRoom or OSError if the program cannot start, and
+    ConnectionError if the reaper was killed.
     """
     answer = bytearray()
 
@@ -130,7 +132,7 @@ async def run(
     with contextlib.ExitStack() as resources:
         try:
             reaper = resources.enter_context(_Reaper.use())
-            line, request, pipes = await _start(reaper, deadline, resources)
+            line, request, pipes = await _start(reaper, deadline, resources, keep_daemons=keep_daemons)
         except OSError as exc:
             if exc.errno in SHORTAGES:
                 raise NoRoom(exc.strerror) from None
@@ -155,7 +157,7 @@ async def run(
 
 
 async def _start(
-    reaper: _Reaper, deadline: float, own_ends: contextlib.ExitStack
+    reaper: _Reaper, deadline: float, own_ends: contextlib.ExitStack, *, keep_daemons: bool
 ) -> tuple[socket.socket, socket.socket, list[int]]:
     """Pass the sockets and pipes of a new program to the reaper. Return the other ends."""
     sockets, pipes, descriptors = [], [], []
@@ -173,7 +175,7 @@ async def _start(
             os.set_blocking(read_end, False)
             pipes.append(read_end)
             descriptors.append(write_end)
-        await reaper.send(deadline, descriptors)
+        await reaper.send(deadline, descriptors + pipes if keep_daemons else descriptors)
     return sockets[0], sockets[1], pipes
 
 

@@ -1,12 +1,15 @@
 """Starts the programs of `shell.run` and cleans up after them, as one process between a worker and all its programs.
 
 Started as `python -I -S process_reaper.py GRACE LEFTOVER_TIMEOUT`. Its standard input is a socket that brings the
-deadline and four descriptors of each program: a line for the answer, the request, and the program's two streams.
+deadline and four descriptors of each program: a line for the answer, the request, and the program's two streams. With
+`keep_daemons`, the read ends of these streams follow.
 
 A successful program has not finished while it has leftovers in this session: only the worker's timeout ends that wait.
 Daemons, which have their own session, and all leftovers of a failed program get LEFTOVER_TIMEOUT seconds to end by
 themselves, at most until the deadline. The line closes when the worker gives up, and also when it is killed. Then, or
 after that wait, all processes that the program has started are asked to end, and are killed after GRACE seconds.
+
+With `keep_daemons`, a successful program finishes when its streams close, or at the deadline, and its leftovers stay.
 
 On Linux this includes processes that have left the program's group. A program adopts its orphans while it lives, and
 this process adopts them afterwards. So every child of this process that is no program is a leftover.
@@ -21,6 +24,7 @@ import marshal
 import math
 import os
 import resource
+import select
 import selectors
 import signal
 import socket
@@ -28,6 +32,7 @@ import struct
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -75,9 +80,11 @@ RESTORED_SIGNALS = (
 class _Program:
     """A program, its process group and its leftovers."""
 
-    def __init__(self, pid: int, line: int, deadline: float) -> None:
+    def __init__(self, pid: int, line: int, outputs: list[int], deadline: float) -> None:
         self.pid = pid
         self.line = line
+        self.outputs = outputs
+        """The read ends of its streams. Only a program with `keep_daemons` has them."""
         self.deadline = deadline
         self.code: int | None = None
         self.leftovers: set[int] = set()
@@ -87,6 +94,12 @@ class _Program:
         """Return the leftovers that a successful program waits for, and the others."""
         work = {pid for pid in self.leftovers if self.code == 0 and os.getsid(pid) == os.getsid(0)}
         return work, self.leftovers - work
+
+    def announce(self, awaited: set[int], now: float) -> None:
+        """Send the names of the awaited leftovers to the worker, once and only after a while."""
+        if now > self.announce_at:
+            self.announce_at = math.inf
+            _answer(self.line, "waiting", _names(awaited.union(*map(_listed_children, awaited))))
 
     def signal(self, number: int) -> bool:
         """Send a signal to all its processes. Return whether there are any."""
@@ -110,10 +123,12 @@ class _Reaper:
         self.kill_at: dict[_Program, float] = {}
         """The programs whose processes were asked to end."""
         self.leftovers: set[int] = set()
+        self.released: set[int] = set()
+        """The pids of finished programs whose leftovers stay."""
         self.selector = selectors.DefaultSelector()
 
     def run(self) -> None:
-        """Work until the worker has closed its socket and all programs have ended."""
+        """Work until the worker has closed its socket, all programs have ended, and no daemon has their streams."""
         _set_origin()  # with the inherited mark, its worker would kill it before it has cleaned up
         _prctl(PR_SET_CHILD_SUBREAPER, 1)
         for signum in (signal.SIGINT, signal.SIGHUP):
@@ -122,7 +137,7 @@ class _Reaper:
         wakeup = _wake_on_children()
         self.selector.register(wakeup, selectors.EVENT_READ, lambda: wakeup.recv(4096))
         self.selector.register(self.requests, selectors.EVENT_READ, self._start)
-        while self.programs or self.requests in self.selector.get_map():
+        while self.programs or len(self.selector.get_map()) > 1:
             interval = WAIT_INTERVAL if self.stop_at else None
             for key, _ in self.selector.select(POLL_INTERVAL if self.kill_at else interval):
                 key.data()
@@ -137,22 +152,24 @@ class _Reaper:
             _answer(program.line, "signalled", 1)
 
     def _start(self) -> None:
-        data, descriptors, _, _ = socket.recv_fds(self.requests, DEADLINE.size, 4)
+        data, descriptors, _, _ = socket.recv_fds(self.requests, DEADLINE.size, 6)
         if not data:
             self.selector.unregister(self.requests)
+            os.dup2(1, 2)  # this process may outlive the worker, and must not keep the worker's log open
             return
         for descriptor in descriptors:
             os.set_inheritable(descriptor, False)  # noqa: FBT003 - has no keywords
         line, reaper = descriptors[0], os.getpid()
         try:
-            pid = os.fork() or _become(reaper, *descriptors)
+            pid = os.fork() or _become(reaper, *descriptors[:4])
         except OSError as exc:  # too many processes
             _answer(line, "shortage", exc.strerror)
         else:
             with contextlib.suppress(OSError):
                 os.setpgid(pid, pid)  # both processes do this, so that the group exists before any signal
             _answer(line, "group", pid)
-            program = self.programs[pid] = _Program(pid, descriptors.pop(0), *DEADLINE.unpack(data))
+            program = self.programs[pid] = _Program(pid, line, descriptors[4:], *DEADLINE.unpack(data))
+            descriptors = descriptors[1:4]
             self.selector.register(line, selectors.EVENT_READ, lambda: self._end(program))
         for descriptor in descriptors:
             os.close(descriptor)
@@ -163,6 +180,31 @@ class _Reaper:
             self.stop_at.pop(program, None)
             self.kill_at[program] = time.monotonic() + self.grace
             program.signal(signal.SIGTERM)
+
+    def _release(self, program: _Program) -> None:
+        """Answer for a successful program, and let its leftovers run."""
+        del self.stop_at[program], self.programs[program.pid]
+        if program.leftovers:
+            self.released.add(program.pid)
+        _answer(program.line, "code", 0)
+        with socket.socket(fileno=os.dup(program.line)) as line, contextlib.suppress(OSError):
+            line.shutdown(socket.SHUT_WR)
+        self.selector.modify(program.line, selectors.EVENT_READ, partial(self._take_outputs, program))
+
+    def _take_outputs(self, program: _Program) -> None:
+        """Read the streams once the worker has closed the line, because SIGPIPE would end a daemon that prints."""
+        self._close(program.line)
+        for output in program.outputs:
+            self.selector.register(output, selectors.EVENT_READ, partial(self._discard, output))
+
+    def _discard(self, output: int) -> None:
+        with contextlib.suppress(BlockingIOError):
+            if not os.read(output, 2**16):
+                self._close(output)
+
+    def _close(self, descriptor: int) -> None:
+        self.selector.unregister(descriptor)
+        os.close(descriptor)
 
     def _reap(self) -> bool:
         """Collect ended processes. Return whether there were any."""
@@ -195,6 +237,8 @@ class _Reaper:
             self._adopt()
         for pid in new & self.leftovers:
             origin = self.programs.get(_origin(pid)) or self.programs.get(os.getpgid(pid))
+            if not origin and self.released & {_origin(pid), os.getpgid(pid)}:
+                continue
             owners = [origin] if origin else [each for each in self.programs.values() if each.code is not None]
             for owner in owners:
                 owner.leftovers.add(pid)
@@ -206,6 +250,12 @@ class _Reaper:
         """End the wait of programs that have no leftovers, or whose leftovers have had their time."""
         now = time.monotonic()
         for program, stop_at in tuple(self.stop_at.items()):
+            if program.outputs and program.code == 0:
+                if now > program.deadline or all(map(_has_no_writer, program.outputs)):
+                    self._release(program)
+                else:
+                    program.announce(program.leftovers, now)
+                continue
             work, others = program.divide()
             if not (work or (program.code == 0 and _kill(-program.pid, 0))):  # other systems know only the group
                 if now > stop_at and program.signal(0):
@@ -213,9 +263,7 @@ class _Reaper:
                 if now > stop_at or not program.signal(0):
                     self._end(program)
                 continue
-            if now > program.announce_at:
-                program.announce_at = math.inf
-                _answer(program.line, "waiting", _names(work.union(*map(_listed_children, work))))
+            program.announce(work, now)
             if not (others and work and _files(work, "0") <= _files(others, "*") - {os.devnull}):
                 self._allow_leftovers(program)  # the work may need the daemons
             elif now > stop_at:  # it reads from them, as the proxy of a persistent ssh does, so it ends only after them
@@ -230,7 +278,8 @@ class _Reaper:
             if not program.signal(signal.SIGKILL if now > kill_at else 0) or now > kill_at + KILL_TIMEOUT:
                 _answer(program.line, "code", -signal.SIGKILL if program.code is None else program.code)
                 del self.kill_at[program], self.programs[program.pid]
-                os.close(program.line)
+                for descriptor in (program.line, *program.outputs):
+                    os.close(descriptor)
 
 
 def _become(reaper: int, line: int, request: int, stdout: int, stderr: int) -> NoReturn:
@@ -294,6 +343,12 @@ def _files(pids: set[int], descriptors: str) -> set[str]:
         except OSError:
             found.add(str(pid))
     return found
+
+
+def _has_no_writer(pipe: int) -> bool:
+    hangups = select.poll()
+    hangups.register(pipe, select.POLLHUP)
+    return bool(hangups.poll(0))
 
 
 def _answer(line: int, name: str, value: object) -> None:

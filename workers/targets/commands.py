@@ -89,7 +89,9 @@ class Stream:
         return secrets.mask(output.clean(secrets.mask(self.end))).strip()
 
 
-async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream) -> Ending:
+async def execute(
+    argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream, *, keep_daemons: bool = False
+) -> Ending:
     """Run a program. Raise OSError if it cannot start."""
     backlog, waits = Backlog(margin=2 * secrets.max_length()), []
     readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
@@ -100,7 +102,9 @@ async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout:
         run_output.warn(f"The program has ended. Waiting for {names}.")
 
     try:
-        end = await programs.run(argv, env, cwd, *readers, deadline=deadline, on_wait=announce)
+        end = await programs.run(
+            argv, env, cwd, *readers, deadline=deadline, on_wait=announce, keep_daemons=keep_daemons
+        )
     except ConnectionError:
         raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed") from None
     except asyncio.CancelledError as exc:

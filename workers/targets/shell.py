@@ -32,7 +32,12 @@ BASH_ADVICE = "Install bash on the worker, and check PATH. Or write `sh -c '…'
 
 @celery_app.task(name=messages.COMMAND, batchable=False)  # type: ignore[untyped-decorator]
 def run(
-    argv: list[str], env: dict[str, str] | None = None, cwd: str | None = None, call: dict[str, Any] | None = None
+    argv: list[str],
+    env: dict[str, str] | None = None,
+    cwd: str | None = None,
+    call: dict[str, Any] | None = None,
+    *,
+    keep_daemons: bool = False,
 ) -> Any:
     """Run a program, given as a list of its name and arguments. Fail if it ends with a code other than 0."""
     for _, problem in validation.program_errors(locals()):
@@ -47,22 +52,24 @@ def run(
     if call is not None:
         return coroutines.finish(function_calls.call(call, argv, _environment(env), cwd))
     if runner := shell_scripts.file_runner(argv):
-        return coroutines.finish(_supervise_file(runner, argv[-1], _environment(env), cwd))
-    return coroutines.finish(_supervise(argv, _environment(env), cwd))
+        return coroutines.finish(_supervise_file(runner, argv[-1], _environment(env), cwd, keep_daemons=keep_daemons))
+    return coroutines.finish(_supervise(argv, _environment(env), cwd, keep_daemons=keep_daemons))
 
 
-async def _supervise_file(runner: list[str], script: str, env: dict[str, str], cwd: str | None) -> dict[str, Any]:
+async def _supervise_file(
+    runner: list[str], script: str, env: dict[str, str], cwd: str | None, *, keep_daemons: bool
+) -> dict[str, Any]:
     """Run a script with a `#!` line as a file, because it may refer to itself."""
     run = run_context.current()
     name = f"task-{run.task_id}" if run else "script"  # scripts name their locks and logs after `$0`
     with script_folders.create("script", name, script, {}) as folder:
-        return await _supervise([*runner, str(folder / name)], env, cwd)
+        return await _supervise([*runner, str(folder / name)], env, cwd, keep_daemons=keep_daemons)
 
 
-async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> dict[str, Any]:
+async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None, *, keep_daemons: bool) -> dict[str, Any]:
     stdout, stderr = Stream("stdout", sys.stdout), Stream("stderr", sys.stderr)
     try:
-        end = await commands.execute(argv, env, cwd, stdout, stderr)
+        end = await commands.execute(argv, env, cwd, stdout, stderr, keep_daemons=keep_daemons)
     except OSError as exc:
         message = f"cannot start {argv[0]}: {exc}"
         if argv[0] == "bash" and str(exc) == os.strerror(errno.ENOENT):

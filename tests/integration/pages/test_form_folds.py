@@ -102,3 +102,15 @@ def test_the_form_warns_if_a_first_line_overrides_the_tick_to_stop_at_an_error(b
     assert ("will not stop" in saved.text) == warns
     shown = form_values_of(browser.get(f"{saved.request.path}/edit").text)
     assert ("stop_on_error" in shown) == (not script.startswith("#!"))
+
+
+def test_the_form_shows_keeps_and_removes_keep_daemons(browser, client, register):
+    kwargs = {"argv": ["/bin/sh", "-c", "pgrep x || x --daemon"], "env": {"MAILTO": ""}, "keep_daemons": True}
+    path = f"/tasks/{register(target='shell.run', kwargs=kwargs)['id']}"
+    values = form_values_of(browser.get(f"{path}/edit").text) | {"save": "yes"}
+    browser.post(f"{path}/edit", data=values | {"cwd": "/srv"})
+    assert client.get(f"/api/v1{path}").json["kwargs"] == kwargs | {"cwd": "/srv"}
+    values = form_values_of(browser.get(f"{path}/edit").text) | {"save": "yes"}
+    del values["keep_daemons"]
+    browser.post(f"{path}/edit", data=values)
+    assert "keep_daemons" not in client.get(f"/api/v1{path}").json["kwargs"]

@@ -21,7 +21,7 @@ METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
 
 FIELDS = {
     "url": {"url": "url", "method": "method", "headers": "headers", "json": "body", "body": "body", "expect": "expect"},
-    "command": {"argv": "command", "env": "env", "cwd": "cwd"},
+    "command": {"argv": "command", "env": "env", "cwd": "cwd", "keep_daemons": "keep_daemons"},
     "function": {"argv": "python", "env": "function_env", "cwd": "function_cwd", "call": "function"},
     "wait": {"tasks": "wait"},
 }
@@ -62,6 +62,7 @@ def _without_defaults(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         ("env", {}),
         ("expect", []),
         ("cwd", ""),
+        ("keep_daemons", False),
         ("body", ""),
     )
     kept = {name: value for name, value in kwargs.items() if value is not None and (name, value) not in defaults}
@@ -110,7 +111,8 @@ def _command(texts: Texts) -> dict[str, Any]:
         argv = _argv(texts)
     except ValueError as exc:
         raise errors.Invalid(errors={"command": [f"{exc}."]}) from exc
-    return {"argv": argv, "env": _pairs(texts["env"], "=", "env", "LANG=C"), "cwd": texts["cwd"]}
+    env = _pairs(texts["env"], "=", "env", "LANG=C")
+    return {"argv": argv, "env": env, "cwd": texts["cwd"], "keep_daemons": texts["keep_daemons"]}
 
 
 def _expansion(command: str) -> re.Match[str] | None:
@@ -147,6 +149,7 @@ def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         **scripts.texts_of(kwargs["argv"]),
         "env": _variable_lines(kwargs),
         "cwd": kwargs.get("cwd") or "",
+        "keep_daemons": bool(kwargs.get("keep_daemons")),
     }
 
 
