@@ -16,7 +16,7 @@ from workers.targets import shell
         ("""@daily /bin/bash -l -c 'RAILS_ENV="${RAILS_ENV:-production}" rake'""", ["RAILS_ENV"]),
         ("""@daily echo "it's $USER's" $http_proxy $PATH_TO_APP""", ["USER", "http_proxy", "PATH_TO_APP"]),
         ("@daily echo $A\n@hourly echo $A\nA=1\nB=2\n@weekly echo $B", ["A"]),
-        ("MAILTO=\n@daily mail $MAILTO $HOSTNAME", ["MAILTO", "HOSTNAME"]),
+        ("MAILTO=\n@daily mail $SHELL $MAILTO $HOSTNAME", ["HOSTNAME"]),
         ("SHELL=/bin/bash\n@daily echo $HOSTNAME $RANDOM $HOME $PUNCTUAL_PLANNED_FOR", []),
         ("@daily for f in *; do echo $f; done | while read -r a b; do D=$(date); echo $a $b $D; done", []),
         (r"""@daily awk '{print $NF}' \$A "\$B" $$x $? $1 # $C""", []),

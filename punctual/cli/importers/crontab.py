@@ -6,9 +6,9 @@ input, unless it is escaped with a backslash.
 
 import re
 import shutil
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
+from pathlib import Path
 from typing import NamedTuple
 
 from cronsim import CronSim, CronSimError
@@ -21,16 +21,20 @@ from punctual.types import Json
 FIELDS = 5
 NICKNAMES = ("@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly")
 SHELL = "/bin/sh"
-PATH_NOTE = (
-    "without PATH in the crontab, commands get the worker's PATH, where `python3` may be Punctual's own Python."
-    " To use cron's, add the line PATH=/usr/bin:/bin at the top."
-)
+PATH = "/usr/bin:/bin:/usr/local/bin:/usr/local/sbin:/usr/sbin:/sbin:/snap/bin"
+"""The folders of Debian's cron, followed by the further folders of other crons."""
+MAX_DELAY = 60
+"""Minutes of the longest jitter."""
 
 _SETTING = re.compile(r"""\s*(?:"([^"]+)"|'([^']+)'|([A-Za-z_][^\s="']*))\s*=\s*(.*)""")
 _QUOTED = re.compile(r"""(["'])(.*)\1""")
 _ESCAPED = re.compile(r"\\(.)", re.DOTALL)
-_HEADING = re.compile(r"\b(minute|hour|month|week)\b\s*\(?[01]\s*-|\bm(in)?\s+h(our)?\b|\bdo[mw]\b", re.IGNORECASE)
-"""A heading above the columns, as many crontabs have it."""
+_HEADING = re.compile(
+    r"\b(minute|hour|month|week)\b\s*\(?[01]\s*-|\bm(in)?\s+h(our)?\b|\bdo[mw]\b|^\(Cron(ie)? version", re.IGNORECASE
+)
+"""A heading above the columns, as many crontabs have it, or the end of a spool file's header."""
+_SPOOL_FILE = re.compile(r"(?:/spool/cron(?:/crontabs|/tabs)?|/(?:cron|at)/tabs|/etc/crontabs)/([^/]+)$")
+"""The path of a user's installed crontab, which has that user's name."""
 _SIXTH_FIELD = re.compile(r"[\d*?][\d*?/,#LW-]*|((SUN|MON|TUE|WED|THU|FRI|SAT)([,-]|$))+", re.IGNORECASE)
 """A sixth field of a time, as in crontabs with seconds or years. No command has such a name."""
 _USERS = "root|www-data|nobody|postgres|apache|ubuntu|ec2-user|munin"
@@ -40,7 +44,6 @@ _FIRST_PROCESS = re.compile(r"/proc/1/fd/[12]\b")
 _TWO_WORDS = re.compile(r"([a-z_][\w-]{1,31})\s+(?:-[nqs]+\s+)*(\S+)")
 _UNLOGGED = re.compile(r"^-(?=[\d*@])")
 """In cronie, this sign before the time keeps a job out of syslog."""
-_VARIABLE = re.compile(r"\$[A-Za-z_{]")
 _SHELL_WORDS = {
     "cd",
     "if",
@@ -57,23 +60,26 @@ _SHELL_WORDS = {
     ".",
 }
 _UNSET_NOTE = "${} is not set above this line, and shell.run does not pass it on from the worker's environment"
-_NO_ADDRESS_NOTE = "MAILTO has no address for this line, so the default contacts get the output"
 _COMMAND_NOTE = (
     "its command contains a password, which viewers can read. Store it with `punctual secrets set NAME --host shell`,"
     " add NAME={{secret.NAME}} above the line, and use $NAME in the command."
     " If the changed line gets a new task, delete the old one"
 )
+_FIRST_PROCESS_NOTE = (
+    "{} is the log of the worker's container, and the worker may not be allowed to write there."
+    " Remove that redirection: the output is stored with each run"
+)
 _COMMENT_NOTE = "its comment contains a password, which new names leave out. Store it as a secret instead"
-_USER_NOTE = (
-    "shell.run executes it as the worker's user, not as {}, so it may succeed without doing its work."
-    ' See "Run a job as root or another user" in the guide "Migrate from cron"'
+_OTHER_USER = (
+    "it would run as the worker's user, not as {}. Add --as-worker to accept that,"
+    ' or see "Run a job as root or another user" in the guide "Migrate from cron"'
 )
 _SERVICE_USER = "punctual"
 _SYSTEM_PATHS = ("/etc/crontab", "/etc/cron.d/")
 _START = datetime(2000, 1, 1)  # noqa: DTZ001 - a wall-clock time, from which the first match of a line is searched
 
 
-@dataclass(kw_only=True)
+@dataclass
 class _State:
     """Settings and comments from the lines above."""
 
@@ -81,13 +87,11 @@ class _State:
     timezone: str
     has_users: bool
     """Whether this is a system crontab that is imported as a user's one."""
-    mails: bool
-    """Whether MAILTO is converted."""
-    addresses: list[str] | None = field(default_factory=list)
-    """The addresses in MAILTO. None if it is empty, which turns mails off."""
-    has_noted_contacts: bool = False
-    shell: str = SHELL
-    env: dict[str, str] = field(default_factory=dict)
+    mail: bool | None
+    """Whether output is mailed. None mails it only to the addresses in MAILTO."""
+    as_worker: bool
+    spool_user: str | None
+    env: dict[str, str] = field(default_factory=lambda: {"SHELL": SHELL, "PATH": PATH})
     comment: str | None = None
     users: set[str] = field(default_factory=set)
     unset_variables: set[str] = field(default_factory=set)
@@ -103,11 +107,20 @@ class _Line(NamedTuple):
 
 
 def convert(
-    text: str, *, path: str = "crontab", timezone: str = "UTC", system: bool = False, mail: bool = False
+    text: str,
+    *,
+    path: str = "crontab",
+    timezone: str = "UTC",
+    system: bool = False,
+    mail: bool | None = None,
+    as_worker: bool = False,
 ) -> Conversion:
-    """Convert a crontab. With `system`, each line has a user before its command. With `mail`, output is mailed."""
+    """Convert a crontab. With `system`, each line has a user before its command."""
     has_users = not system and (path.startswith(_SYSTEM_PATHS) or _WITH_USER.search(text) is not None)
-    conversion, state = Conversion(), _State(origin=origin(path), timezone=timezone, has_users=has_users, mails=mail)
+    spool_file = _SPOOL_FILE.search(str(Path(path).absolute())) if path != "-" else None
+    spool_user = spool_file[1] if spool_file else None
+    conversion = Conversion()
+    state = _State(origin(path), timezone, has_users, mail, as_worker, spool_user)
     for number, line in enumerate(text.split("\n"), 1):
         place, line_text = f"{path}:{number}", line.strip()
         setting = _SETTING.fullmatch(line_text)
@@ -130,16 +143,10 @@ def origin(path: str) -> str:
 def _convert_line(state: _State, text: str, place: str, conversion: Conversion, *, system: bool) -> None:
     try:
         line = _parse_line(text, state, system=system)
+        fields = _fields(line, state)
     except Unconvertible as exc:
         conversion.add_problem(place, str(exc))
         return
-    fields = _fields(line, state)
-    if state.mails and state.addresses is not None:
-        mails_output = "n" not in line.flags
-        fields["notify"] = {"email": state.addresses, "runs": "with_output" if mails_output else "none"}
-        if mails_output and not state.addresses and not state.has_noted_contacts:
-            state.has_noted_contacts = True
-            conversion.note(place, _NO_ADDRESS_NOTE)
     name = crontab_names.name(state.comment or line.command, line.expression)
     former_name = crontab_names.former_name(state.comment or line.flags + line.command, line.expression)
     conversion.add_entry(place, name, fields, former_name=former_name)
@@ -147,17 +154,38 @@ def _convert_line(state: _State, text: str, place: str, conversion: Conversion, 
 
 
 def _fields(line: _Line, state: _State) -> Json:
-    working_folder = {"cwd": state.env["HOME"]} if state.env.get("HOME") else {}
+    """Return the fields of a line's task. May raise Unconvertible."""
+    user, env = line.user or state.spool_user, dict(state.env)
+    if user and user != _SERVICE_USER and not state.as_worker:
+        raise Unconvertible(_OTHER_USER.format(user))
+    working_folder = {"cwd": env["HOME"]} if env.get("HOME") else {}
     fields = {
         "description": f"{state.origin}, where it ran as {line.user}." if line.user else f"{state.origin}.",
         "target": "shell.run",
-        "kwargs": {"argv": [state.shell, "-c", line.command], "env": dict(state.env)} | working_folder,
+        "kwargs": {"argv": [env["SHELL"], "-c", line.command], "env": env, "keep_daemons": True} | working_folder,
         "schedule": {"type": "cron", "expression": line.expression, "timezone": state.timezone},
         **LENIENT_SETTINGS,
     }
     if "s" in line.flags:
         fields["overlap"] = "skip"
+    if delay := env.get("RANDOM_DELAY"):
+        if not re.fullmatch("[0-9]{1,4}", delay) or int(delay) > MAX_DELAY:
+            raise Unconvertible(f"RANDOM_DELAY must be a number of minutes from 0 to {MAX_DELAY}")
+        fields["jitter"] = int(delay) * 60
+    if state.mail is not False and env.get("MAILTO", state.mail):
+        fields["notify"] = {"email": _addresses(env), "runs": "failed" if "n" in line.flags else "with_output"}
     return fields
+
+
+def _addresses(env: dict[str, str]) -> list[str]:
+    """Return the addresses in MAILTO. Raise Unconvertible if they would not get the mail that cron sends."""
+    addresses = list(dict.fromkeys(env.get("MAILTO", "").replace(",", " ").split()))
+    for address in addresses:
+        if "@" not in address or "$" in address:
+            raise Unconvertible(f"MAILTO has {address!r}. Write a whole address without variables, or add --no-mail")
+    if not (env.get("CONTENT_TYPE") or "text/plain").lower().startswith("text/plain"):
+        raise Unconvertible("its output can only be mailed as plain text. Remove CONTENT_TYPE, or add --no-mail")
+    return addresses
 
 
 def _note_line(state: _State, line: _Line, place: str, conversion: Conversion) -> None:
@@ -166,28 +194,15 @@ def _note_line(state: _State, line: _Line, place: str, conversion: Conversion) -
         conversion.note(place, _COMMAND_NOTE)
     elif state.comment and command_passwords.mask(state.comment) != state.comment:
         conversion.note(place, _COMMENT_NOTE)
-    for difference in _differences(command):
-        conversion.note(place, difference)
-    for name in shell_variables.find_unset(command, state.shell, state.env):
+    if found := _FIRST_PROCESS.search(command):
+        conversion.note(place, _FIRST_PROCESS_NOTE.format(found[0]))
+    for name in shell_variables.find_unset(command, state.env["SHELL"], state.env):
         if name not in state.unset_variables:
             state.unset_variables.add(name)
             conversion.note(place, _UNSET_NOTE.format(name))
     if not user and (word := _possible_user(command)) and word not in state.users:
         state.users.add(word)
         conversion.note(place, f"{word!r} is taken as the command; if it is a user, import the file with --system")
-    if user and user != _SERVICE_USER:
-        conversion.note(place, _USER_NOTE.format(user))
-
-
-def _differences(command: str) -> Iterator[str]:
-    """Yield the differences of a command under `shell.run`."""
-    if command.startswith("-"):
-        yield "its command begins with -, so it will fail. Only the flags -n, -q and -s are converted"
-    if found := _FIRST_PROCESS.search(command):
-        yield (
-            f"{found[0]} is the log of the worker's container, and the worker may not be allowed to write there."
-            " Remove that redirection: the output is stored with each run"
-        )
 
 
 def _possible_user(command: str) -> str | None:
@@ -214,31 +229,17 @@ def _apply_setting(state: _State, setting: re.Match[str], place: str, conversion
     name = setting[1] or setting[2] or setting[3]
     quoted = _QUOTED.fullmatch(setting[4])
     value = quoted[2] if quoted else setting[4]
+    if name != "LOGNAME":  # cron exports every other setting
+        state.env[name] = value
     match name:
         case "CRON_TZ":
             state.timezone = value or timezone
         case "SHELL":
-            state.shell = value or SHELL
-        case "MAILTO":
-            _apply_mailto(state, value, place, conversion)
-        case _:
-            state.env[name] = value
-            if name == "TZ" and value != state.timezone:
-                conversion.note(
-                    place, f"TZ applies only to the commands, as in Debian's cron; their times use {state.timezone}"
-                )
-
-
-def _apply_mailto(state: _State, value: str, place: str, conversion: Conversion) -> None:
-    recipients = list(dict.fromkeys(value.replace(",", " ").split()))
-    state.addresses = [each for each in recipients if "@" in each] if recipients else None
-    state.has_noted_contacts = False
-    if _VARIABLE.search(value):
-        conversion.note(place, "MAILTO contains a variable, which is not expanded. Write the address itself")
-    if value and not state.mails:
-        conversion.note(place, f"no mail is sent to {value}; the output is stored with each run. --mail sends it")
-    elif users := [each for each in recipients if "@" not in each]:
-        conversion.note(place, f"no mail is sent to {', '.join(users)}, because an address needs a domain")
+            state.env[name] = value or SHELL
+        case "TZ" if value != state.timezone:
+            conversion.note(
+                place, f"TZ applies only to the commands, as in Debian's cron; their times use {state.timezone}"
+            )
 
 
 def _parse_line(line: str, state: _State, *, system: bool) -> _Line:
@@ -250,6 +251,8 @@ def _parse_line(line: str, state: _State, *, system: bool) -> _Line:
     if not rest:
         raise Unconvertible("it has no command" + (" after its user" if system else ""))
     flags, command = crontab_names.split_flags(_command(rest))
+    if command.startswith("-"):
+        raise Unconvertible("its command begins with -, but only the flags -n, -q and -s are known")
     if state.timezone not in zones():
         raise Unconvertible(f"the time zone {state.timezone!r} is unknown")
     return _Line(expression, user, flags, command)
@@ -288,7 +291,7 @@ def _is_expression(expression: str) -> bool:
 def _command(text: str) -> str:
     if "%" in _ESCAPED.sub("", text):
         raise Unconvertible(
-            r"its command contains a %, which starts standard input in cron; write \% for a percent sign"
+            r"its command contains a %, which starts standard input in cron; write \% for a percent sign, or use a pipe"
         )
     return _ESCAPED.sub(lambda pair: "%" if pair[1] == "%" else pair[0], text)
 

@@ -8,7 +8,7 @@ INHERITED = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR")
 
 _NAME = r"[A-Za-z_][A-Za-z0-9_]*+"
 _PROVIDED = re.compile(r"PUNCTUAL_(TASK|RUN|ATTEMPT|SCHEDULED_FOR|PLANNED_FOR)|PWD|OLDPWD|PPID|IFS|RANDOM|LINENO|_")
-_OF_BASH = re.compile(r"BASH\w*|HOSTNAME|E?UID|SECONDS|EPOCH(SECONDS|REALTIME)|PIPESTATUS|REPLY|OSTYPE|SHELL|SRANDOM")
+_OF_BASH = re.compile(r"BASH\w*|HOSTNAME|E?UID|SECONDS|EPOCH(SECONDS|REALTIME)|PIPESTATUS|REPLY|OSTYPE|SRANDOM")
 _TEXT = re.compile(
     r"""sh\s+(?:-\w++\s+){0,3}-\w*c\s+'(?P<script>[^']*+)'|(?P<quoted>"(?:\\.|[^"\\])*+")|\\.|'[^']*+'|(?<!\S)#.*"""
 )

@@ -127,7 +127,7 @@ def test_a_crontab_without_a_time_zone_uses_the_zone_of_this_machine(punctual, m
     answers = {"POST /tasks/import": import_result, "GET /tasks": EMPTY}
     result = punctual(answers, "import", "-", "--from", "crontab", stdin="0 1 * * * x\n")
     assert "interpreting its times as Europe/Paris" in result.stderr
-    assert result.script.requests[1]["body"]["items"][0]["schedule"]["timezone"] == "Europe/Paris"
+    assert result.script.requests[2]["body"]["items"][0]["schedule"]["timezone"] == "Europe/Paris"
 
 
 APP = """

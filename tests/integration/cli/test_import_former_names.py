@@ -181,16 +181,7 @@ def test_a_new_flag_ends_the_mails_of_successful_runs(import_, client, configure
     for flags in ("", "-n"):
         import_(f"MAILTO=ops@example.com\n@daily {flags} sync", "--mail")
     [task] = client.get("/api/v1/tasks").json["items"]
-    assert (task["notify"]["email"], task["notify"]["runs"]) == (["ops@example.com"], "none")
-
-
-@pytest.mark.parametrize(
-    ("text", "count"), [("@daily a\n@daily b", 1), ("@daily a\nPATH=/bin\n@daily b", 1), ("PATH=/bin\n@daily a", 0)]
-)
-def test_the_last_note_names_the_path_of_cron_once(former, import_, text, count):
-    former("removed")
-    notes = import_(text)
-    assert notes.count("PATH=/usr/bin:/bin") == notes.splitlines()[-1].count("PATH=/usr/bin:/bin") == count
+    assert (task["notify"]["email"], task["notify"]["runs"]) == (["ops@example.com"], "failed")
 
 
 def test_a_warning_of_the_server_masks_a_former_name(former, import_):

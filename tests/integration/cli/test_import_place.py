@@ -26,10 +26,7 @@ def add_worker(name, queue="default", **details):
 
 
 def notes(result):
-    """Return the notes before the last one, which concerns PATH."""
-    *others, last = [line.removeprefix("note: ") for line in result.stderr.splitlines() if line.startswith("note: ")]
-    assert "PATH=/usr/bin:/bin" in last
-    return others
+    return [line.removeprefix("note: ") for line in result.stderr.splitlines() if line.startswith("note: ")]
 
 
 def moves(result):
