@@ -240,7 +240,7 @@ def test_a_join_counts_the_retry_with_other_arguments_that_has_started_it(system
     [
         ({}, (), "succeeded"),
         ({}, ["import"], "import (failed)."),
-        ({"kwargs": {"name": "other"}}, (), "import (skipped)."),
+        ({"kwargs": {"name": "other"}}, ["import"], "import (running)."),
     ],
 )
 def test_after_an_overlap_with_a_manual_run_yesterdays_success_does_not_count(
@@ -251,7 +251,7 @@ def test_after_an_overlap_with_a_manual_run_yesterdays_success_does_not_count(
     go_to(system, DAY - 3)
     act(system, yesterday, "run", **body)
     system.run_for(7)
-    assert system.runs(yesterday)[-1]["reason"] == "overlap"
+    assert (system.runs(yesterday)[-1]["reason"] == "overlap") == (not body)  # it waits behind other arguments
     assert outcome(system, wait(system, "import")) == expected
 
 

@@ -56,6 +56,8 @@ class WaitingWorker(LoopWorker):
         self.iterate()
         while self.writes:
             write, items = self.writes.popleft()
+            for ended in (each for each in items if hasattr(each, "finished_at")):
+                ended.finished_at = clock.now()  # an event loop measures durations with the real clock
             write(items)
             self.iterate()
         return has_worked
