@@ -237,9 +237,9 @@ class _Reaper:
             self._adopt()
         for pid in new & self.leftovers:
             origin = self.programs.get(_origin(pid)) or self.programs.get(os.getpgid(pid))
-            if not origin and self.released & {_origin(pid), os.getpgid(pid)}:
-                continue
             owners = [origin] if origin else [each for each in self.programs.values() if each.code is not None]
+            if not origin and self.released and (not owners or self.released & {_origin(pid), os.getpgid(pid)}):
+                continue
             for owner in owners:
                 owner.leftovers.add(pid)
             is_late = all(owner in self.kill_at for owner in owners)

@@ -96,3 +96,14 @@ def test_the_daemon_of_a_cancelled_command_is_ended_although_the_command_exits_w
 def test_a_value_that_would_be_misread_or_ignored_is_rejected(kwargs: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="keep_daemons"):
         shell.run.run(["true"], **kwargs)
+
+
+def test_the_later_orphan_of_a_daemon_survives_without_its_mark(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        other = asyncio.ensure_future(sh(f"{STARTED}; sleep 0.5", tmp_path, keep_daemons=False))
+        await sh(f"({GATE}; prlimit --locks=unlimited setsid {SLEEPER} & {STARTED}) >/dev/null 2>&1 &", tmp_path)
+        (tmp_path / "gate").touch()
+        await other
+
+    asyncio.run(scenario())
+    assert is_alive(tmp_path)
