@@ -175,7 +175,9 @@ class _Reaper:
             os.close(descriptor)
 
     def _end(self, program: _Program) -> None:
-        if program not in self.kill_at:
+        if program.outputs and program.code == 0 and _has_no_writer(program.line):
+            self._release(program)  # the worker has died. A cancellation closes only its half of the line
+        elif program not in self.kill_at:
             self.selector.unregister(program.line)
             self.stop_at.pop(program, None)
             self.kill_at[program] = time.monotonic() + self.grace

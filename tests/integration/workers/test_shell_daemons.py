@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -107,3 +109,21 @@ def test_the_later_orphan_of_a_daemon_survives_without_its_mark(tmp_path: Path) 
 
     asyncio.run(scenario())
     assert is_alive(tmp_path)
+
+
+def test_a_daemon_outlives_a_worker_that_dies_while_it_waits_for_the_output(tmp_path: Path) -> None:
+    argv = ["sh", "-c", f"{SLEEPER} & {STARTED}"]
+    call = f"run({argv}, os.environ, '{tmp_path}', len, len, deadline=1e18, on_wait=die, keep_daemons=True)"
+    code = f"import asyncio, os; from workers.programs import run; die = lambda _: os._exit(9); asyncio.run({call})"
+    assert subprocess.run([sys.executable, "-c", code], check=False, timeout=30).returncode == 9
+    time.sleep(0.5)
+    assert is_alive(tmp_path)
+
+
+def test_cancelling_the_wait_for_the_output_ends_the_daemon(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        await asyncio.wait_for(sh(f"{SLEEPER} & {STARTED}", tmp_path), 1)
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(scenario())
+    assert not is_alive(tmp_path)
