@@ -21,6 +21,7 @@ _STAMP = re.compile(
     re.IGNORECASE,
 )
 _NAME_OF_LIST = re.compile(r"\W*(holidays|closures|closed days|calendar|\w+ year|valid|feiertage)\b", re.IGNORECASE)
+_OPEN_DAYS = re.compile(r"\W*(open|work(ing)? ?days|not closed|except|observances)\b", re.IGNORECASE)
 _DAY = timedelta(days=1)
 _LAST_MINUTE = timedelta(hours=23, minutes=59)
 
@@ -102,6 +103,8 @@ def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, 
             may_be_title or labels.YEARS.search(entry.text)
         ):
             raise entry.refusal(NO_DATE)
+        elif dated and _OPEN_DAYS.match(entry.text):
+            raise entry.refusal("the lines below it may be working days. Remove them, or put # before this line")
     return dated
 
 
