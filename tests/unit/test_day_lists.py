@@ -136,6 +136,7 @@ def test_an_error_names_the_place_and_the_fix(text, words):
         ("Exported,2026-11-30\nDate,Reason\n2027-12-24,Eve", 1, "put # before"),
         ("Date,Reason\n2027-12-24,Eve\nExported on 2026-11-30", 3, "put # before"),
         ("2027-12-24\nChristmas Day", 2, "no whole date"),
+        *((f"2027-12-24\n{line}", 2, "no whole date") for line in ("2027-1231", "August 2027", "Easter 2027")),
         *((f"2027-12-24\n\n{title}\n2027-12-27", 3, "working days") for title in ("Open days", "Working days 2027")),
         ("Date,Reason\n,Party\n2027-12-24,Eve", 2, "no whole date"),
         ("Year,Date,Name\n2027,2027-12-24,Eve\n2027,,Party", 3, "no whole date"),

@@ -90,14 +90,14 @@ def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, 
     """Return the dates of each entry. A title stands above the days or after an empty line, or names a year."""
     dated: dict[Entry, list[Written]] = {}
     seen = set()
-    may_be_title = not is_table
+    may_be_title, last_title = not is_table, None
     for entry in entries:
         if not re.search(r"[^\W_]", entry.text):
             may_be_title = True
         elif entry[1:] in seen:
             may_be_title = False
         elif dates := written_dates.find(entry.text):
-            dated[entry], may_be_title = dates, False
+            dated[entry], may_be_title, last_title = dates, False, None
             seen.add(entry[1:])
         elif labels.NUMBER.search(labels.YEARS.sub("", entry.text)) or not (
             may_be_title or labels.YEARS.search(entry.text)
@@ -105,6 +105,10 @@ def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, 
             raise entry.refusal(NO_DATE)
         elif dated and _OPEN_DAYS.match(entry.text):
             raise entry.refusal("the lines below it may be working days. Remove them, or put # before this line")
+        elif not (may_be_title or is_table or _NAME_OF_LIST.search(entry.text)):
+            last_title = entry
+    if last_title:  # no day follows it, so it may be a day or a month itself
+        raise last_title.refusal(NO_DATE)
     return dated
 
 
