@@ -36,7 +36,7 @@ def ics(*events):
         "date,reason\n46745,Bridge day",
         "Holiday,Day,Date\nEve,Friday,December 24, 2027",
         "Name,Date\nEve,Friday, December 24, 2027",
-        "1, 2027-12-24, Eve",
+        *("1, 2027-12-24, Eve", "Holiday,Date,Days\nEve,2027-12-24,Friday"),
         "2027-12-24 Office closed, reopens on Monday",
         "Date,Name\n2027-12-24,A\n2027-12-24,B",
         "date,is_holiday\n46744.0,0.0\n46745.0,1.0",

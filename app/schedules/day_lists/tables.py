@@ -145,7 +145,7 @@ def _may_change_days(name: str, values: set[str]) -> bool:
     if re.search(f"{_BOOKKEEPING}|{_ALL_DAY}", name) or values == {""}:
         return False
     if re.search(r"\b(days|duration|length|tage|dauer)\b", name):
-        return not values <= {"", "1"}
+        return any(labels.has_words(value) or re.search(r"\d", value) for value in values - {"1"})
     marks = {value for value in values if value in _YES | _NO or re.fullmatch("[a-z✓✔-]?", value)}
     if re.search(_LABEL, name) and not re.fullmatch(_CLOSED, name):  # a name may be one letter
         marks &= _YES | _NO
