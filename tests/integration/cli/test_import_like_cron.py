@@ -82,6 +82,7 @@ def test_the_line_of_another_user_is_refused_unless_the_worker_may_run_it(import
         ([], ["--owner=web", "--prune"], "jobs.cron"),
         (["--owner=web"], ["--owner=web"], "jobs.cron"),
         (["--owner=web"], [], "jobs.cron"),
+        ([], ["--label=from:cron"], "jobs.cron"),
     ],
 )
 def test_a_new_time_is_refused_until_the_old_task_is_deleted(import_, client, punctual, first, second, file):
