@@ -172,7 +172,8 @@ def _fields(line: _Line, state: _State) -> Json:
         if not re.fullmatch("[0-9]{1,4}", delay) or int(delay) > MAX_DELAY:
             raise Unconvertible(f"RANDOM_DELAY must be a number of minutes from 0 to {MAX_DELAY}")
         fields["jitter"] = int(delay) * 60
-    if state.mail is not False and env.get("MAILTO", state.mail):
+    is_mailed = env["MAILTO"].strip(", \t") if "MAILTO" in env else state.mail
+    if is_mailed and state.mail is not False:
         fields["notify"] = {"email": _addresses(env), "runs": "failed" if "n" in line.flags else "with_output"}
     return fields
 

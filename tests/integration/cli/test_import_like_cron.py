@@ -142,3 +142,8 @@ def test_a_job_that_an_earlier_import_has_doubled_is_refused(import_, still_cloc
 def test_a_shortened_comment_doubles_no_job(import_):
     import_("# Nightly backup\n@daily dump\n")
     assert "tasks delete" in import_("# backup\n@daily dump\n", code=1)
+
+
+def test_a_blank_mailto_sends_no_output_to_the_default_contacts(import_, client):
+    import_('MAILTO=" "\n@daily ls\n')
+    assert [task["notify"] for task in tasks(client)] == [None]
