@@ -131,3 +131,34 @@ def test_a_list_with_titles_and_notes_is_never_misread(layout):
         accepted += 1
         assert sorted(found.days) == days_of(ranges), lines
     assert accepted > 10 or layout is dutch
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        ("Plant 2 holidays\n2027-12-24", 1),
+        ("3M holidays 2027\n2027-12-24", 1),
+        ("Closed days (v1.2)\n2027-12-24", 1),
+        ("06.01.2027 Heilige 3 Könige", 1),
+        ("2027-12-24 banks are not open", 1),
+        (",date,name\n0,2027-12-24,Eve\n1,2027-12-25,Day", 2),
+        ("2027-01-01 New Year\n2027-07-01 to 2027-07-31 Summer break\n2027-07-05 Founding Day", 32),
+        ("2027-12-24\n\nDates may change.", 1),
+    ],
+)
+def test_an_ordinary_list_is_read(text, count):
+    assert len(day_lists.read(text, TODAY).days) == count
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2027-12-24\n\nEaster Monday",
+        "2027-12-24\n\nAll of August 2027",
+        "name,date\nEaster 2027,\nEve,2027-12-24\nWhitsun 2027,\nDay,2027-12-25",
+        "Holidays 24.12.\n2027-12-25",
+    ],
+)
+def test_a_line_that_may_be_a_day_without_its_date_is_refused(text):
+    with pytest.raises(errors.Invalid, match="Line"):
+        day_lists.read(text, TODAY)

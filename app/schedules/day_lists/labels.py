@@ -13,7 +13,7 @@ NUMBER = re.compile(r"(?<!\w)(?<!\bday )(\d\d?(?!\d)|\d{5})", re.IGNORECASE)
 DURATION = re.compile(r"\d ?(\w+ )?(days|weeks?|tage|wochen?|jours|días)\b")
 WORKING_DAY = re.compile(
     r"(?<!non.)(?<!no )(?<!not )\b(work(ing)? ?day|not closed|except|cancell?ed|observance|gedenktag)\b"
-    r"|^(?!.*\bclosed\b).*\b(re)?opens?\b|^(no|false)\b(?! )|[补補上(]班",
+    r"|^(?!.*\bclosed\b).*(?<!not )\b(re)?opens?\b|^(no|false)\b(?! )|[补補上(]班",
     re.IGNORECASE,
 )
 
@@ -24,7 +24,9 @@ _WEEKDAY_NAMES = (
     "lunes martes miércoles jueves viernes sábado domingo",
 )
 _WEEKDAYS = {name[:length] for names in _WEEKDAY_NAMES for name in names.split() for length in (2, 3, 4, 5, None)}
-_ORDINAL = re.compile(r"^\W*(1st|2nd|3rd|1er|[123]\.) ?(?=[^\W\d]{3})|\d\d?(st|nd|rd|th|e) (?=day|anniv|birthday)")
+_ORDINAL = re.compile(
+    r"^\W*(1st|2nd|3rd|1er|[123]\.) ?(?=[^\W\d]{3})|\d\d?(st|nd|rd|th|e) (?=day|anniv|birthday)|3 (?=kings|könige)"
+)
 _DAYS_OF_MONTHS = (
     re.compile(r"\b(?P<day>\d\d?)(?:st|nd|rd|th|er|\.)? (?:of |de )?(?P<month>\w+)"),
     re.compile(r"\b(?P<month>\w+)\.? (?P<day>\d\d?)(?:st|nd|rd|th)?\b"),
@@ -41,6 +43,11 @@ def name(text: str) -> str:
 def has_words(text: str) -> bool:
     """Return whether a text has words other than weekdays."""
     return not _WEEKDAYS.issuperset(re.findall(r"[^\W\d_]+", text.lower()))
+
+
+def names_month_or_weekday(text: str) -> bool:
+    words = {word.lower() for word in re.findall(r"[A-Z][^\W\d_]{3,}", text)}
+    return not words.isdisjoint(_WEEKDAYS | written_dates.MONTHS.keys())
 
 
 def names_other_weekday(text: str, day: date) -> bool:

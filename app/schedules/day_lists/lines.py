@@ -61,7 +61,8 @@ def read(text: str, found: FoundDays, order: str | None) -> None:
         first, last = spans[0]
         if period and (period[1] <= first <= period[2] or _NAME_OF_LIST.match(period[0].label)):
             raise period[0].refusal(_NOTE)
-        is_long = labels.has_words(label) and last - first >= _SHORTEST_PERIOD
+        is_like_title = entry == next(iter(entries)) or _NAME_OF_LIST.match(label)
+        is_long = is_like_title and labels.has_words(label) and last - first >= _SHORTEST_PERIOD
         period = (Entry(entry.line, entry.text.removesuffix(label), label), first, last) if is_long else None
 
 
@@ -99,17 +100,26 @@ def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, 
         elif dates := written_dates.find(entry.text):
             dated[entry], may_be_title, last_title = dates, False, None
             seen.add(entry[1:])
+        elif not dated and _NAME_OF_LIST.search(entry.text) and not _has_part_of_date(entry.text):
+            continue
         elif labels.NUMBER.search(labels.YEARS.sub("", entry.text)) or not (
             may_be_title or labels.YEARS.search(entry.text)
         ):
             raise entry.refusal(NO_DATE)
         elif dated and _OPEN_DAYS.match(entry.text):
             raise entry.refusal("the lines below it may be working days. Remove them, or put # before this line")
-        elif not (may_be_title or is_table or _NAME_OF_LIST.search(entry.text)):
-            last_title = entry
+        elif dated and not _NAME_OF_LIST.search(entry.text):
+            if is_table and not may_be_title and labels.has_words(entry.text):
+                raise entry.refusal(NO_DATE)
+            if labels.names_month_or_weekday(entry.text) or not (may_be_title or is_table):
+                last_title = entry
     if last_title:  # no day follows it, so it may be a day or a month itself
         raise last_title.refusal(NO_DATE)
     return dated
+
+
+def _has_part_of_date(text: str) -> bool:
+    return written_dates.resembles_date(re.sub(r"\bv\d[\d.]*", "", text))  # without a version
 
 
 def _split(entry: Entry, dates: Sequence[Written], *, has_leading_names: bool) -> tuple[list[list[Written]], str]:

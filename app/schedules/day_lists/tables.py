@@ -142,7 +142,8 @@ def _date_columns(header: Header, rows: Sequence[Row]) -> tuple[str, str]:
 
 def _may_change_days(name: str, values: set[str]) -> bool:
     """Return whether a column has the lengths of ranges, or may select some of the rows."""
-    if re.search(f"{_BOOKKEEPING}|{_ALL_DAY}", name) or values == {""}:
+    is_index = name == "1" and values == set(map(str, range(len(values))))  # the first column of pandas has no name
+    if re.search(f"{_BOOKKEEPING}|{_ALL_DAY}", name) or values == {""} or is_index:
         return False
     if re.search(r"\b(days|duration|length|tage|dauer)\b", name):
         return any(labels.has_words(value) or re.search(r"\d", value) for value in values - {"1"})
