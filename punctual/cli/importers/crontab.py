@@ -294,7 +294,9 @@ def _command(text: str) -> str:
         raise Unconvertible(
             r"its command contains a %, which starts standard input in cron; write \% for a percent sign, or use a pipe"
         )
-    return _ESCAPED.sub(lambda pair: "%" if pair[1] == "%" else pair[0], text)
+    if "\\\\" in text:
+        raise Unconvertible(r"its command contains \\, which is \ in Debian's cron but \\ in cronie; use a script file")
+    return text.replace(r"\%", "%")
 
 
 def _first_word(text: str) -> tuple[str, str]:
