@@ -143,6 +143,8 @@ def test_a_list_with_titles_and_notes_is_never_misread(layout):
         ("2027-12-24 banks are not open", 1),
         (",date,name\n0,2027-12-24,Eve\n1,2027-12-25,Day", 2),
         ("2027-01-01 New Year\n2027-07-01 to 2027-07-31 Summer break\n2027-07-05 Founding Day", 32),
+        ("Holiday,Date\nIndependence Day (observed for July 4),2027-07-05", 1),
+        ("Date,Name,Note\n2027-12-24,Christmas (observed),moved from 2027-12-25", 1),
         ("2027-12-24\n\nDates may change.", 1),
     ],
 )

@@ -31,6 +31,7 @@ _DAYS_OF_MONTHS = (
     re.compile(r"\b(?P<day>\d\d?)(?:st|nd|rd|th|er|\.)? (?:of |de )?(?P<month>\w+)"),
     re.compile(r"\b(?P<month>\w+)\.? (?P<day>\d\d?)(?:st|nd|rd|th)?\b"),
 )
+_REPLACED_DAY = re.compile(r"\b(observed for|moved from|instead of|in lieu of) [\w ./-]+")
 _FOURTH_OF_JULY = re.compile(r"(^\W*|\()(july 4th|4th of july)")
 
 
@@ -58,7 +59,7 @@ def names_other_weekday(text: str, day: date) -> bool:
 
 def has_further_days(label: str, day: date, number: re.Pattern[str]) -> bool:
     """Return whether a label has a `number`, or a part of another date than `day`."""
-    label = label.lower()
+    label = _REPLACED_DAY.sub("", label.lower())
     if abs(day - date(day.year, 7, 4)).days <= 1:  # the holiday keeps its name when it is observed on another day
         label = _FOURTH_OF_JULY.sub("", label)
     for pattern in _DAYS_OF_MONTHS:
