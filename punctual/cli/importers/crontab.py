@@ -75,7 +75,7 @@ _OTHER_USER = (
     ' or see "Run a job as root or another user" in the guide "Migrate from cron"'
 )
 _SERVICE_USER = "punctual"
-_SYSTEM_PATHS = ("/etc/crontab", "/etc/cron.d/")
+_SYSTEM_PATH = re.compile(r"^/etc/crontab|(^|/)cron\.d/")
 _START = datetime(2000, 1, 1)  # noqa: DTZ001 - a wall-clock time, from which the first match of a line is searched
 
 
@@ -116,7 +116,7 @@ def convert(
     as_worker: bool = False,
 ) -> Conversion:
     """Convert a crontab. With `system`, each line has a user before its command."""
-    has_users = not system and (path.startswith(_SYSTEM_PATHS) or _WITH_USER.search(text) is not None)
+    has_users = not system and (_SYSTEM_PATH.search(path) is not None or _WITH_USER.search(text) is not None)
     spool_file = _SPOOL_FILE.search(str(Path(path).absolute())) if path != "-" else None
     spool_user = spool_file[1] if spool_file else None
     conversion = Conversion()

@@ -148,3 +148,30 @@ def test_a_shortened_comment_doubles_no_job(import_):
 def test_a_blank_mailto_sends_no_output_to_the_default_contacts(import_, client):
     import_('MAILTO=" "\n@daily ls\n')
     assert [task["notify"] for task in tasks(client)] == [None]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("comment", "code"), [("# invoices\n", 1), ("", 0)])
+def test_a_line_with_a_new_time_is_recognised_in_a_renamed_file_by_its_comment(import_, client, comment, code):
+    import_(f"{comment}0 2 * * * send\n")
+    import_(f"{comment}0 3 * * * send\n", file="new.cron", code=code)
+    assert len(tasks(client)) == 2 - code
+
+
+@pytest.mark.thorough
+def test_a_line_with_a_new_time_is_recognised_in_a_pipe(import_, punctual):
+    import_("0 2 * * * send\n")
+    assert "would run twice" in punctual(*IMPORT, "-", stdin="0 3 * * * send\n", code=1).stderr
+
+
+@pytest.mark.thorough
+def test_another_crontab_does_not_overwrite_a_job_with_the_same_comment(import_, client):
+    import_("# Cleanup\n@daily clean ann\n", file="ann.cron")
+    assert "--prefix" in import_("# Cleanup\n@daily clean bob\n", file="bob.cron", code=1)
+    import_("# Cleanup\n@daily clean bob\n", "--prefix", "bob-", file="bob.cron")
+    assert sorted(task["kwargs"]["argv"][2] for task in tasks(client)) == ["clean ann", "clean bob"]
+
+
+@pytest.mark.thorough
+def test_a_file_of_cron_d_needs_the_option_for_system_crontabs(import_):
+    assert "--system" in import_("@daily deploy /usr/local/bin/job\n", file="cron.d/app", code=1)
