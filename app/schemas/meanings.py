@@ -5,7 +5,8 @@ KEY = "x-enumDescriptions"
 
 OVERLAP = {
     "allow": "Both runs execute at the same time.",
-    "skip": "The new run is skipped. It waits behind a manual retry or a run with other arguments.",
+    "skip": "The new run is skipped. By default, it waits behind other work: a manual retry, other arguments or"
+    " another upstream result.",
     "queue": "The new run waits until the earlier one has ended. Only one run waits; later runs are skipped.",
     "cancel": "The earlier run is cancelled, and the new one starts when it has ended.",
 }
