@@ -13,7 +13,7 @@ from app.monitoring.statistics import rollups
 
 _RESTORED = (
     *("state", "reason", "error", "attempt", "worker", "attempt_started_at", "finished_at"),
-    *("trigger", "fired_at", "skipped_by"),
+    *("trigger", "fired_at", "due_at", "skipped_by"),
 )
 
 _QUALIFIED = ", ".join(f"runs.{name}" for name in _RESTORED)

@@ -100,6 +100,8 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
     values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at", "cancel_reason"))
     values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "retry_respects_overlap": False}
     values |= {"retried_at": now, "before_retry": text(manual_retries.SNAPSHOT)}
+    if run.state == RunState.CANCELLED and run.started_at is None:
+        values["due_at"] = now  # otherwise its first start would count as late
     with audit_log.log_changes(session, now, Action.RETRY, [run]):
         session.execute(update(Run).where(*run_conditions.is_attempt(run_conditions.reference(run))).values(values))
         rollups.reopen(session, [run.scheduled_for])  # the rollup of its minute may have been closed

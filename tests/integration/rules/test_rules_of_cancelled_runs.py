@@ -5,7 +5,7 @@ from support import receivers
 from support.chains import after
 
 from app import db
-from app.models import DueReport
+from app.models import DueReport, Incident
 
 
 def show(system, run):
@@ -128,3 +128,17 @@ def test_a_cancelled_run_of_a_connected_app_can_be_retried(system):
     act(system, run, "retry")
     assert system.ended(task)[0]["state"] == "succeeded"
     assert app.notes == ["once"]
+
+
+@pytest.mark.thorough
+def test_the_retry_of_a_run_that_was_cancelled_before_its_start_is_not_late(system):
+    task = system.create()
+    system.tick()
+    [run] = system.runs(task)
+    act(system, run, "cancel")
+    system.run_for(30, step=3)
+    act(system, run, "retry")
+    system.run_for(120, step=3)
+    assert show(system, run)["state"] == "succeeded"
+    with db.transaction() as session:
+        assert session.query(Incident).count() == 0
