@@ -81,7 +81,9 @@ def pause(
     if note and is_of_all:
         maintenance = since
         is_timed = (Task.state == TaskState.PAUSED) & Task.resumes_at.is_not(None) & Task.note.is_distinct_from(note)
-        timed = _matching(session, {}, TaskState.PAUSED, is_timed & Task.next_maintenance.is_distinct_from(note))
+        # a call that pauses no task must not replace the maintenance that has paused them all
+        is_unmarked = Task.next_maintenance.is_distinct_from(note) if tasks else Task.next_maintenance.is_(None)
+        timed = _matching(session, {}, TaskState.PAUSED, is_timed & is_unmarked)
         for task in session.scalars(timed.order_by(Task.id).with_for_update()):
             task.next_maintenance = note
     lifecycle.pause_all(session, now, tasks, note, until, maintenance)

@@ -30,7 +30,7 @@ HAS_ENTRY = exists().where(SourceEntry.task_id == Task.id)
 
 def pause(task: Task, note: str | None, until: datetime | None, maintenance: str | None) -> None:
     task.state = TaskState.PAUSED
-    task.note, task.resumes_at, task.maintenance, task.next_maintenance = note, until, maintenance, None
+    task.note, task.resumes_at, task.maintenance = note, until, maintenance
     task.is_also_paused = task.disabled_reason is not None
 
 

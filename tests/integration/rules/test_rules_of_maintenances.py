@@ -50,3 +50,18 @@ def test_a_maintenance_holds_no_pause_that_it_does_not_cover(system, make_caller
         assert tenant.post("/tasks/bulk/pause", json={"state": "active", "note": "upgrade"}).json["tasks"] == 1
     system.run_for(9, step=3)
     assert show(system, task)["state"] == "active"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("case", ["its pause is extended", "all tasks are paused again"])
+def test_a_task_joins_the_maintenance_after_a_further_pause(system, case):
+    system.create(schedule=EVERY_10)
+    task = system.create(schedule=EVERY_10)
+    pause_for(system, task, 6)
+    system.post("/tasks/bulk/pause", state="active", note="upgrade")
+    if case == "its pause is extended":
+        pause_for(system, task, 9)
+    else:
+        assert system.post("/tasks/bulk/pause", state="active", note="new disks")["tasks"] == 0
+    system.run_for(24, step=3)
+    assert (show(system, task)["note"], executed(system, task)) == ("upgrade", [])
