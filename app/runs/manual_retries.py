@@ -7,8 +7,9 @@ from uuid import UUID
 from sqlalchemy import ColumnElement, case, literal_column, null, update
 from sqlalchemy.orm import Session
 
-from app.enums import WAITING, RunState
+from app.enums import CLAIMABLE, WAITING, RunState
 from app.models import Run
+from app.monitoring import nodes
 from app.monitoring.statistics import rollups
 
 _RESTORED = (
@@ -39,7 +40,10 @@ def undo(session: Session, *conditions: ColumnElement[bool]) -> Collection[UUID]
     """
     earlier: dict[str, Any] = {name: literal_column(f"({_EARLIER_ROW}).{name}") for name in _RESTORED}
     cleared = dict.fromkeys(("before_retry", "retry_at", "waits_for", "sending"), null())
-    statement = update(Run).where(Run.finished_at.is_(None), _IS_UNSTARTED, *conditions).values(earlier | cleared)
+    # an app that is not connected reports no start, and executes every message
+    is_sent = Run.state.in_(CLAIMABLE) & Run.waits_for.is_(None) & Run.queue.in_(nodes.unconnected_queues(session))
+    is_unstarted = Run.finished_at.is_(None) & _IS_UNSTARTED & ~is_sent
+    statement = update(Run).where(is_unstarted, *conditions).values(earlier | cleared)
     statement = statement.returning(Run.id, Run.scheduled_for).execution_options(synchronize_session=False)
     slots = dict(session.execute(statement).all())
     rollups.reopen(session, list(slots.values()))

@@ -5,7 +5,9 @@ from support import receivers
 from support.chains import after
 
 from app import db
-from app.models import DueReport, Incident
+from app.db import run_conditions
+from app.models import DueReport, Incident, Run
+from app.runs.apps import external
 
 
 def show(system, run):
@@ -142,3 +144,17 @@ def test_the_retry_of_a_run_that_was_cancelled_before_its_start_is_not_late(syst
     assert show(system, run)["state"] == "succeeded"
     with db.transaction() as session:
         assert session.query(Incident).count() == 0
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("is_sent", "state"), [(False, "failed"), (True, "cancelled")])
+def test_a_retry_that_an_unconnected_app_may_execute_is_not_undone(system, is_sent, state):
+    task = system.create(target="shop.note", args=["once"])
+    system.tick()
+    [run] = system.runs(task)
+    with db.transaction() as session:
+        external.fail(session, run_conditions.reference(session.query(Run).filter_by(id=run["id"]).one()), "shop")
+    act(system, run, "retry")
+    if is_sent:
+        system.run_for(3)
+    assert act(system, run, "cancel")["state"] == state
