@@ -148,3 +148,11 @@ def test_the_form_keeps_every_result_unless_another_policy_is_chosen(system, bro
     shown = form_values_of(browser.get(f"{address}/edit").text)
     assert send(f"{address}/edit", **shown | {"catchup_window": "60", "save": "yes"}).status_code == 303
     assert system.get("/tasks/by-name/second")["catchup"] == {"policy": stored, "window": 60}
+
+
+@pytest.mark.thorough
+def test_the_form_for_a_downstream_task_keeps_every_result_with_overlap_queue(system, browser, send):
+    system.create(name="first", schedule={"type": "manual"})
+    form = form_values_of(browser.get("/tasks/new?after=first&target=debug.echo").text)
+    send("/tasks/new", **form | {"name": "second", "overlap": "queue", "save": "yes"})
+    assert system.get("/tasks/by-name/second")["catchup"]["policy"] == "all"
