@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session
 from app import db, settings
 from app.db import run_conditions
 from app.enums import Catchup, Reason
+from app.messages import SYSTEM_PREFIX
 from app.models import TaskLike
 from app.monitoring import canary_runs, nodes
 from app.runs import expiry
@@ -22,6 +23,7 @@ NOTE = "Only the newest run waits for a worker."
 def skip_older(session: Session, now: datetime, locked: Sequence[TaskLike]) -> bool:
     """Skip the waiting runs of tasks with `overlap: skip` and a due slot. Return whether there were any."""
     tasks = [task for task in locked if task.catchup_policy == Catchup.LATEST and task.max_runs is None]
+    tasks = [task for task in tasks if not task.target.startswith(SYSTEM_PREFIX)]  # all canary runs do the same
     queues = {task.queue for task in tasks} - settings.load().external_queues
     if not queues:
         return False

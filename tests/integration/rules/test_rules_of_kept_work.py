@@ -156,3 +156,10 @@ def test_the_form_for_a_downstream_task_keeps_every_result_with_overlap_queue(sy
     form = form_values_of(browser.get("/tasks/new?after=first&target=debug.echo").text)
     send("/tasks/new", **form | {"name": "second", "overlap": "queue", "save": "yes"})
     assert system.get("/tasks/by-name/second")["catchup"]["policy"] == "all"
+
+
+@pytest.mark.thorough
+def test_canaries_do_not_fill_a_queue_without_workers(system):
+    system.worker.stop()
+    wait_minutes(system, 9)
+    assert len(list(iter(lambda: system.broker.receive("default"), None))) <= 2
