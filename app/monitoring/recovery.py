@@ -193,8 +193,9 @@ _FIND_RESOLUTIONS = text(f"""
                             -- a run with a deadline may still expire
                             AND (expires_at IS NULL OR started_at IS NOT NULL OR state IN ('succeeded', 'failed'))
                             AND reason IS DISTINCT FROM 'expired'
-                            -- a newer run may still replace a run that waits for a joined machine
+                            -- a newer run may still replace a run that waits for a worker or a joined machine
                             AND (started_at IS NOT NULL OR queue NOT IN (SELECT queue FROM {machines.READERS}))
+                            AND (started_at IS NOT NULL OR queue NOT IN ({nodes.UNSERVED_QUEUES}))
                     )
                     WHEN 'paused' THEN tasks.state <> 'paused'
                 END

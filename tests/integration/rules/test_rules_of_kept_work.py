@@ -163,3 +163,18 @@ def test_canaries_do_not_fill_a_queue_without_workers(system):
     system.worker.stop()
     wait_minutes(system, 9)
     assert len(list(iter(lambda: system.broker.receive("default"), None))) <= 2
+
+
+@pytest.mark.thorough
+def test_the_incident_of_a_replaced_run_is_open_until_a_worker_returns(system):
+    task = system.create(schedule=MINUTELY)
+    system.worker.stop()
+    wait_minutes(system, 6)
+    system.run_for(45, step=3)
+
+    def missed():
+        return [each for each in system.get("/incidents", task_id=task["id"])["items"] if each["kind"] == "missed"]
+
+    assert [each["closed_at"] for each in missed()] == [None]
+    system.worker.is_silent = False
+    system.run_until(lambda: missed()[0]["closed_at"], within=60, step=3)
