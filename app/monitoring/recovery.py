@@ -54,7 +54,7 @@ HAS_UNSTARTED_RUN = """
     (incidents.kind = 'late' AND EXISTS (
         SELECT FROM runs
         WHERE task_id = incidents.task_id
-            AND scheduled_for BETWEEN incidents.scheduled_for AND incidents.last_slot
+            AND scheduled_for >= incidents.scheduled_for -- a newer run may have replaced the late one
             AND started_at IS NULL
             AND finished_at IS NULL
     ))
@@ -101,6 +101,7 @@ _DELAY_IS_OVER = f"""
     incidents.reopened = 0
     AND incidents.last_seen_at < statement_timestamp() - CAST(:punctual_for AS interval)
     AND tasks.queue NOT IN (SELECT queue FROM late_queues)
+    AND tasks.queue NOT IN ({nodes.UNSERVED_QUEUES})
     AND NOT EXISTS (
         SELECT FROM runs
         WHERE task_id = incidents.task_id AND finished_at IS NULL AND scheduled_for <= incidents.last_slot
