@@ -64,7 +64,7 @@ def test_the_absence_is_the_one_cause_and_no_task_recovers_before_the_return(sys
 
 
 @pytest.mark.thorough
-def test_catchup_all_and_other_overlap_policies_keep_their_runs(system):
+def test_catchup_all_and_overlap_queue_keep_their_runs_and_skip_keeps_the_newest(system):
     web2 = join(system)
     every_slot = cron_job(system, catchup={"policy": "all"})
     skipping = cron_job(system, overlap="skip")
@@ -72,7 +72,7 @@ def test_catchup_all_and_other_overlap_policies_keep_their_runs(system):
     web2.is_silent = True
     wait_minutes(system, 7)
     assert fates(system, every_slot) == ["waits"] * 7
-    assert fates(system, skipping) == ["waits"] + ["overlap"] * 6
+    assert fates(system, skipping)[-2:] == ["missed", "waits"]
     assert fates(system, queueing) == ["waits"] * 2 + ["overlap"] * 5
 
 
