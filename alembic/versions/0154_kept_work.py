@@ -97,30 +97,36 @@ END
 $function$
 """
 
+# Each batch commits. The lock checks the condition again, because a running process may have changed the row.
 KEEP_RESULTS = """
-    UPDATE tasks SET catchup_policy = 'all' WHERE id IN (
+    WITH batch AS (
         SELECT id FROM tasks WHERE schedule ->> 'type' = 'after' AND overlap = 'skip' AND catchup_policy = 'latest'
-        LIMIT 500
+        ORDER BY id LIMIT 500 FOR UPDATE
     )
+    UPDATE tasks SET catchup_policy = 'all' FROM batch WHERE tasks.id = batch.id
 """
 
 # The upgrade itself may happen in a maintenance.
 MARK_PAUSES = """
-    UPDATE tasks SET next_maintenance = newest.note
-    FROM (
-        SELECT note, updated_at FROM tasks WHERE state = 'paused' AND maintenance IS NOT NULL
+    WITH newest AS (
+        SELECT note, updated_at FROM tasks WHERE state = 'paused' AND maintenance IS NOT NULL AND note IS NOT NULL
         ORDER BY updated_at DESC LIMIT 1
-    ) AS newest
-    WHERE state = 'paused' AND resumes_at IS NOT NULL AND maintenance IS NULL AND tasks.updated_at < newest.updated_at
+    ), batch AS (
+        SELECT id FROM tasks
+        WHERE state = 'paused' AND resumes_at IS NOT NULL AND maintenance IS NULL AND next_maintenance IS NULL
+            AND updated_at < (SELECT updated_at FROM newest)
+        ORDER BY id LIMIT 500 FOR UPDATE
+    )
+    UPDATE tasks SET next_maintenance = newest.note FROM batch, newest WHERE tasks.id = batch.id
 """
 
 
 def upgrade() -> None:
+    op.execute("ALTER TABLE tasks ADD COLUMN IF NOT EXISTS next_maintenance text")
     with op.get_context().autocommit_block():
-        while op.get_bind().exec_driver_sql(KEEP_RESULTS).rowcount:
-            pass
-        op.execute("ALTER TABLE tasks ADD COLUMN IF NOT EXISTS next_maintenance text")
-        op.execute(MARK_PAUSES)
+        for statement in (KEEP_RESULTS, MARK_PAUSES):
+            while op.get_bind().exec_driver_sql(statement).rowcount:
+                pass
     op.execute("ALTER TABLE runs ADD COLUMN IF NOT EXISTS before_retry jsonb")
     op.get_bind().exec_driver_sql(NOTE_DUE)
     op.get_bind().exec_driver_sql(NOTE_OUTGOING)

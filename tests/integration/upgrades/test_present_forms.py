@@ -43,8 +43,11 @@ def stored():
 
 def test_a_second_conversion_changes_nothing(stored):
     stored.execute("UPDATE incidents SET subject = NULL")
+    functions = stored.column("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE starts_with(proname, 'note_')")
     stored.migrate()
     converted = stored.rows()
+    for definition in functions:  # a migration checks that they fit the revision
+        stored.execute(definition)
     stored.execute("UPDATE punctual_version SET version_num = '0151'")
     stored.migrate()
     assert stored.rows() == converted
@@ -165,3 +168,12 @@ def test_downstream_tasks_that_skip_overlaps_keep_every_result(stored):
     stored.migrate()
     policies = stored.column("SELECT DISTINCT concat(schedule ->> 'type' = 'after', catchup_policy) FROM tasks")
     assert sorted(policies) == ["flatest", "tall"]
+
+
+def test_a_timed_pause_is_marked_for_the_maintenance_of_the_upgrade(stored):
+    timed, member = stored.column("SELECT id FROM tasks WHERE state = 'active' ORDER BY id LIMIT 2")
+    pause = "UPDATE tasks SET state = 'paused', updated_at = clock_timestamp(), {} WHERE id = %s"
+    stored.execute(pause.format("resumes_at = '2090-01-01'"), [timed])
+    stored.execute(pause.format("note = 'upgrade', maintenance = 'now'"), [member])
+    stored.migrate()
+    assert stored.column("SELECT next_maintenance FROM tasks WHERE id = %s", timed) == ["upgrade"]

@@ -85,6 +85,7 @@ def test_a_data_folder_with_two_shards_opens_with_all_its_content(tmp_path):
             paths += [f"/tasks/{task['id']}" for task in (*payrolls, follower)]
             paths += [f"/runs/{run['id']}" for run in runs]
             stored = content(api, paths)
+            stored[f"/tasks/{follower['id']}"]["catchup"]["policy"] = "all"  # the effect of migration 0154
         stopped_at = datetime.now(UTC)
 
         with server(ROOT, folder / "data", log, env) as api:  # without the option, a start keeps the shards
