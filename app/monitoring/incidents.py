@@ -398,8 +398,8 @@ _FIND_LATE_TASKS = text(f"""
                 WHEN (
                     SELECT overlap IN ('queue', 'cancel')
                         OR overlap = 'skip' AND (catchup_policy = 'all' OR predecessor_id IS NOT NULL)
-                        OR overlap = 'skip' AND (runs.waits_for = 'run' OR (
-                            SELECT trigger = 'manual' OR respects_overlap IS NOT NULL FROM runs AS previous
+                        OR overlap = 'skip' AND runs.trigger = 'schedule' AND (runs.waits_for = 'run' OR (
+                            SELECT args IS NOT NULL OR respects_overlap IS NOT NULL FROM runs AS previous
                             WHERE task_id = runs.task_id AND scheduled_for < runs.scheduled_for
                             ORDER BY scheduled_for DESC LIMIT 1
                         ))
