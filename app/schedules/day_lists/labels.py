@@ -10,7 +10,7 @@ MAX_NAME = 80
 YEARS = re.compile(r"(?<!\d)20\d\d([-/](20)?[2-9]\d)?(?!\d)")
 NUMBER = re.compile(r"(?<!\w)(?<!\bday )(\d\d?(?!\d)|\d{5})", re.IGNORECASE)
 """A number that may be a further day or a duration, unlike those in `Q1`, `Day 2` and `Armistice 1918`."""
-DURATION = re.compile(r"\d ?(\w+ )?(days|weeks?|tage|wochen?|jours|días)\b")
+DURATION = re.compile(r"\d ?(\w{1,20} )?(days|weeks?|tage|wochen?|jours|días)\b")
 WORKING_DAY = re.compile(
     r"(?<!non.)(?<!no )(?<!not )\b(work(ing)? ?day|not closed|except|cancell?ed|observance|gedenktag)\b"
     r"|^(?!.*\bclosed\b).*(?<!not )\b(re)?opens?\b|^(no|false)\b(?! )|[补補上(]班",

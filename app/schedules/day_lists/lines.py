@@ -20,7 +20,7 @@ _STAMP = re.compile(
     r"\b(updated|exported|printed|created|generated|published|revised|issued|modified|as of|^stand)( on| at)?\W*$",
     re.IGNORECASE,
 )
-_NAME_OF_LIST = re.compile(r"\W*(holidays|closures|closed days|calendar|\w+ year|valid|feiertage)\b", re.IGNORECASE)
+_NAME_OF_LIST = re.compile(r"(?i)\W{0,9}(holidays|closures|closed days|calendar|\w{1,20} year|valid|feiertage)\b")
 _OPEN_DAYS = re.compile(r"\W*(open|work(ing)? ?days|not closed|except|observances)\b", re.IGNORECASE)
 _DAY = timedelta(days=1)
 _LAST_MINUTE = timedelta(hours=23, minutes=59)
@@ -100,26 +100,29 @@ def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, 
         elif dates := written_dates.find(entry.text):
             dated[entry], may_be_title, last_title = dates, False, None
             seen.add(entry[1:])
-        elif not dated and _NAME_OF_LIST.search(entry.text) and not _has_part_of_date(entry.text):
-            continue
-        elif labels.NUMBER.search(labels.YEARS.sub("", entry.text)) or not (
-            may_be_title or labels.YEARS.search(entry.text)
-        ):
-            raise entry.refusal(NO_DATE)
-        elif dated and _OPEN_DAYS.match(entry.text):
-            raise entry.refusal("the lines below it may be working days. Remove them, or put # before this line")
-        elif dated and not _NAME_OF_LIST.search(entry.text):
-            if is_table and not may_be_title and labels.has_words(entry.text):
-                raise entry.refusal(NO_DATE)
-            if labels.names_month_or_weekday(entry.text) or not (may_be_title or is_table):
-                last_title = entry
+        elif _may_be_day(entry, is_below_days=bool(dated), may_be_title=may_be_title, is_table=is_table):
+            last_title = entry
     if last_title:  # no day follows it, so it may be a day or a month itself
         raise last_title.refusal(NO_DATE)
     return dated
 
 
-def _has_part_of_date(text: str) -> bool:
-    return written_dates.resembles_date(re.sub(r"\bv\d[\d.]*", "", text))  # without a version
+def _may_be_day(entry: Entry, *, is_below_days: bool, may_be_title: bool, is_table: bool) -> bool:
+    """Return whether a line without a date is a title only if days follow it. Raise Invalid if it is no title."""
+    text = entry.text
+    names_list = _NAME_OF_LIST.search(text)
+    without_version = re.sub(r"\bv\d[\d.]*", "", text)
+    if names_list and not is_below_days and not written_dates.resembles_date(without_version):
+        return False
+    if labels.NUMBER.search(labels.YEARS.sub("", text)) or not (may_be_title or labels.YEARS.search(text)):
+        raise entry.refusal(NO_DATE)
+    if is_below_days and _OPEN_DAYS.match(text):
+        raise entry.refusal("the lines below it may be working days. Remove them, or put # before this line")
+    if names_list or not is_below_days:
+        return False
+    if is_table and not may_be_title and labels.has_words(text):
+        raise entry.refusal(NO_DATE)
+    return labels.names_month_or_weekday(text) or not (may_be_title or is_table)
 
 
 def _split(entry: Entry, dates: Sequence[Written], *, has_leading_names: bool) -> tuple[list[list[Written]], str]:

@@ -30,7 +30,7 @@ ARGUMENT_FIELDS = {"args", "kwargs"}
 UNTYPED_FIELDS = {*ARGUMENT_FIELDS, "message_headers"}
 """The fields whose values may have any type, so that the server cannot notice a wrong one."""
 
-EXPONENT = re.compile(r"(?![\de]{7,}$)[-+]?(\d+\.?\d*|\.\d+)[eE][-+]?\d+$", re.ASCII)
+EXPONENT = re.compile(r"(?![\de]{7,}$)[-+]?(\d+(\.\d*)?|\.\d+)[eE][-+]?\d+$", re.ASCII)
 """A number such as 1e-5, which YAML 1.1 reads as text. The hash of a commit, such as 12e3456, stays text."""
 
 TEXT_ARGUMENTS = {("kwargs", name) for name in ("argv", "env", "headers")}
