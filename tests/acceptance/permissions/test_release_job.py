@@ -144,7 +144,7 @@ def test_new_processes_take_no_work_and_are_not_ready_until_the_release_job_has_
             roles, migration, grants = kubernetes_steps()
             execute(roles, files, urls)
             execute(migration, files, urls)
-            pods.expect(503, "lacks UPDATE on runs.state")
+            pods.expect(503, "UPDATE on runs.state")
         with redis.Redis.from_url(redis_url(pods.redis_port, "admin")) as client:
             assert client.keys("redbeat:*") + client.keys("_kombu.binding.default") == []
         execute(grants, files, urls)

@@ -98,9 +98,10 @@ def test_tasks_have_the_names_that_a_worker_gives_them(scripted, tmp_path, monke
     (path.parent / "tasks.yaml").write_text(YAML)
     path.write_text(CODE)
     imported = {"created": [target], "updated": [], "unchanged": [], "deleted": []}
-    answers = {"POST /tasks/import": imported, "GET /targets": {"items": [], "next": None}}
+    empty = {"items": [], "next": None}
+    answers = {"GET /tasks": empty, "POST /tasks/import": imported, "GET /targets": empty}
     result = scripted(answers, "apply", source, "--owner", "billing")
-    assert [task["target"] for task in result.script.requests[0]["body"]["items"]] == [target]
+    assert [task["target"] for task in result.script.requests[1]["body"]["items"]] == [target]
 
 
 def test_the_decorator_below_the_one_of_celery_raises_an_error():

@@ -53,7 +53,8 @@ def test_the_form_has_one_input_for_each_field_of_the_schema(browser):
 
 def test_the_form_sends_each_field_of_the_schema(app):
     with app.test_request_context():
-        sent = forms.TaskForm(formdata=None, data={"target": "debug.echo", "kind": "now", "timeout": "9"}).to_json()
+        typed = {"target": "debug.echo", "kind": "now", "timeout": "9", "catchup_policy": "all"}
+        sent = forms.TaskForm(formdata=None, data=typed).to_json()
     assert set(sent) == set(schemas.TaskSchema().load_fields)
     for name, columns in NESTED_COLUMNS.items():
         assert set(sent[name]) == set(columns)

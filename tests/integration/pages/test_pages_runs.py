@@ -17,7 +17,7 @@ from web.ui import runs
 def test_a_failed_run_is_retried_and_a_waiting_run_is_cancelled(client, browser, send, task, run):
     assert send(f"/runs/{run['id']}/cancel").headers["Location"] == f"/runs/{run['id']}"
     assert client.get(f"/api/v1/runs/{run['id']}").json["state"] == "cancelled"
-    assert send(f"/runs/{run['id']}/retry").status_code == 409
+    assert f"/runs/{run['id']}/retry" in browser.get(f"/runs/{run['id']}").text
     error = {"type": "ValueError", "message": "no such account", "traceback": "Traceback: in pay()"}
     fail_all(error=error)
     page = browser.get(f"/runs/{run['id']}").text

@@ -175,7 +175,8 @@ def test_pausing_all_tasks_reports_those_that_were_paused_before_an_outage(
     batches = []
 
     def disconnect(connection, _cursor, statement, *_):
-        batches.extend([statement] if "FROM tasks" in statement and "FOR UPDATE" in statement else [])
+        is_batch = "FROM tasks" in statement and "FOR UPDATE" in statement and "LIMIT" in statement
+        batches.extend([statement] if is_batch else [])
         if len(batches) == 4:  # the first looks for a maintenance with this note
             connection.connection.driver_connection.close()
 
