@@ -225,7 +225,7 @@ def test_the_form_shows_the_overlap_that_it_chooses_for_a_wait(wait_form, client
     expect(line).to_contain_text("Start anyway")
     expect(field).to_have_value("allow")
     pick(wait_form, "upload")
-    expect(line).to_contain_text("Skip")
+    expect(line).to_contain_text("Wait")
     expect(field).to_have_value("skip")
     wait_form.get_by_label("Tasks to wait for").fill("extract")  # saved before the next preview
     assert create_wait(wait_form, client) == "allow"

@@ -82,7 +82,7 @@ def test_a_follower_with_catchup_all_runs_each_slot_that_its_predecessor_catches
 
 @pytest.mark.slow
 def test_an_outcome_that_is_left_out_shows_in_the_health_until_a_later_one_runs(system, extract):
-    load = slow_follower(system, seconds=10)
+    load = slow_follower(system, seconds=10, catchup={"policy": "latest"})
     for _ in range(2):
         system.post(f"/tasks/{extract['id']}/run")
         system.run_for(2)

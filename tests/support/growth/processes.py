@@ -9,7 +9,7 @@ from sqlalchemy import text
 from app import db, settings, shards
 from app.monitoring import readiness
 from app.process.routine import Routine
-from app.tasks import machine_backlogs
+from app.runs import absent_workers
 from beat import main as beat_main
 from beat.chores.turns import ChoreThread
 from beat.scheduler import PunctualScheduler
@@ -127,7 +127,7 @@ def _add_absent_machine(system, name):
     system.create(queue=name, schedule={"type": "interval", "every": 3}, max_runs=3, overlap="allow")
     row = text("INSERT INTO machines (name, seen_at, queues) VALUES (:name, :seen_at, :queues)")
     with db.transaction() as session:
-        seen_at = system.clock.now() - machine_backlogs.MIN_ABSENCE
+        seen_at = system.clock.now() - absent_workers.MIN_ABSENCE
         session.execute(row, {"name": name, "seen_at": seen_at, "queues": f'["{name}"]'})
 
 
