@@ -42,7 +42,7 @@ def undo(session: Session, *conditions: ColumnElement[bool]) -> Collection[UUID]
     cleared = dict.fromkeys(("before_retry", "retry_at", "waits_for", "sending"), null())
     # an app that is not connected reports no start, and executes every message
     is_sent = Run.state.in_(CLAIMABLE) & Run.waits_for.is_(None) & Run.queue.in_(nodes.unconnected_queues(session))
-    is_unstarted = Run.finished_at.is_(None) & _IS_UNSTARTED & ~is_sent
+    is_unstarted = case((_IS_UNSTARTED, ~is_sent))  # so that only the caller's conditions choose an index
     statement = update(Run).where(is_unstarted, *conditions).values(earlier | cleared)
     statement = statement.returning(Run.id, Run.scheduled_for).execution_options(synchronize_session=False)
     slots = dict(session.execute(statement).all())

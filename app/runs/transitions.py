@@ -251,7 +251,7 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
     This must be a single UPDATE, because an UPDATE sees the latest state of each row that it changes. It therefore does
     not miss a run that a worker claims or requeues at the same moment.
     """
-    manual_retries.undo(session, Run.task_id.in_(task_ids), run_conditions.can_overlap(Run))
+    manual_retries.undo(session, Run.task_id.in_(task_ids), Run.finished_at.is_(None), run_conditions.can_overlap(Run))
     running = Run.state == RunState.RUNNING
     updated = session.execute(
         update(Run)
@@ -274,7 +274,7 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
 
 def cancel_waiting(session: Session, now: datetime, task_ids: Collection[UUID], reason: Reason) -> None:
     """Cancel all runs of these tasks that no worker has claimed."""
-    manual_retries.undo(session, Run.task_id.in_(task_ids))
+    manual_retries.undo(session, Run.task_id.in_(task_ids), Run.finished_at.is_(None))
     updated: Any = session.execute(
         update(Run)
         .where(Run.task_id.in_(task_ids), Run.finished_at.is_(None), Run.state.in_(WAITING))
