@@ -95,7 +95,9 @@ def _mark_inner(value: Any, task_name: str) -> Any:
 
 def describe_inner_cut(value: Any, task_name: str) -> str | None:
     """Return why a plain value, or a result inside it, is incomplete. Return None if all are whole."""
-    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    if not isinstance(value, dict | list):
+        return None
+    items = value.values() if isinstance(value, dict) else value
     losses = (describe_inner_cut(item, task_name) for item in items)
     return describe_cut(value, task_name) or next(filter(None, losses), None)
 
