@@ -26,7 +26,7 @@ def forget_foreign() -> None:
 
 
 def use_named() -> None:
-    """Replace the servers of the environment with those that the `TEST_` variables name."""
+    """Use only the servers that the `TEST_` variables name."""
     forget_foreign()
     for name in ("DATABASE_URL", "REDIS_URL"):
         if url := os.environ.get(f"TEST_{name}"):

@@ -18,7 +18,7 @@ ACTOR = Actor(id=str(Via.CELERY), name="revoke", role=Role.OPERATOR, via=Via.CEL
 
 
 def cancel(run_ids: Collection[UUID], *, interrupts: bool) -> list[UUID]:
-    """Cancel the waiting runs, and with `interrupts` the running ones too. Return those that keep running."""
+    """Cancel the waiting runs, and with `interrupts` the running ones too. Return the runs that continue."""
     # in the order of their ids, because all workers do this at once
     query = select(Run).where(Run.id.in_(run_ids)).order_by(Run.id).with_for_update()
     with db.transaction(ACTOR) as session:

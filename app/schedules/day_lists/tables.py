@@ -39,7 +39,7 @@ class Header(NamedTuple):
 
 
 def find_header(lines: Sequence[str]) -> Header | None:
-    """Return the last line above the days that names columns. One that names a column of dates is preferred."""
+    """Return the last header line above the days. Prefer a header with a column of dates."""
     named = other = None
     for number, line in enumerate(lines, 1):
         text = split_comment(line)[0]
@@ -58,7 +58,7 @@ def find_header(lines: Sequence[str]) -> Header | None:
 
 
 def entries(lines: Sequence[str], header: Header) -> Iterator[Entry]:
-    """Yield the rows, except those that a column marks as working days. Raise Invalid."""
+    """Yield the rows. Leave out a row if a column marks it as a working day. Raise Invalid."""
     for number, line in enumerate(lines[: header.line.line - 1], 1):
         text = split_comment(line)[0]
         if written_dates.resembles_date(text) or written_dates.find(text):
