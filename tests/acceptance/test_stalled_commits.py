@@ -12,6 +12,7 @@ from support.replicas import plain
 from support.stack import at
 from support.stores import ROOT, poll
 
+from app.db import stalls
 from deploy import embedded_stores
 
 LOST_AFTER = 10
@@ -43,6 +44,8 @@ def dead_standby(stack):
         finally:
             server.execute("ALTER SYSTEM RESET synchronous_standby_names")
             server.execute("SELECT pg_reload_conf()")
+        # The reload only sends a signal. Until the checkpointer has released the commits, the API rightly answers 503.
+        poll(lambda: not server.execute(stalls.IS_STALLED).fetchone()[0], within=60)
 
 
 def test_stalled_commits_stop_no_job_use_few_connections_and_are_named(own_stack):
