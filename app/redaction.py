@@ -5,67 +5,77 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import urlsplit
 
-from punctual.text.masks import MASK, SECRET, mask, mask_thoroughly, without_passwords, without_secrets
+from punctual.text.masks import MASK, SECRET, mask, mask_text
 
-__all__ = ["MASK", "SECRET", "mask", "mask_thoroughly", "without_passwords", "without_secrets"]
+__all__ = ["MASK", "SECRET", "mask", "mask_text"]
+
+Masks = Counter[tuple[str, str]]
 
 MASKED_MESSAGE = f"{MASK} hides a secret. Replace it with the actual value."
 
 FIELDS = ("args", "kwargs", "message_headers")
-"""The fields of a task that may contain secrets."""
+"""The fields of a task that may contain secrets, apart from the webhook in `notify`."""
 
 MAX_BRIEF = 300
 """Characters of an error message in a log or on a terminal."""
 
 MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
 
-_QUOTED_NAME = re.compile(r"""["']([\w.-]++)\\*+["'] ?: ?""")
-"""The name of an item in a printed dictionary or in JSON."""
-
 _STAND_IN = "standIn4aMask"
-_MASK_WITH_WORD = re.compile(r'(?:\b\w++\W{0,8}?)?\*\*\*(?=["\s&#@\\])')
-"""A mask in the text of JSON, with the word before it. Asterisks that other characters follow are no mask."""
+_MASK_IN_PLACE = re.compile(r"(?:\b\w++\W{0,8}?)?\*\*\*(?=(.))")
+"""A mask in the text of JSON, with the word before it and the character after it."""
 
 
 def brief(message: str) -> str:
     """Return the beginning of an error message as one line. Secrets are masked before the cut."""
-    line = " ".join(without_secrets(message).split())
-    for name in _QUOTED_NAME.finditer(line):
-        if SECRET.search(name[1]):
-            line = line[: name.end()] + MASK  # a value can be nested or cut, so its end is unknown
-            break
+    line = " ".join(mask_text(message).split())
     if len(line) > MAX_BRIEF:
         return f"{line[:MAX_BRIEF]}…"
     return line
 
 
-def mask_arguments(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a task, or of a change to it, with masked arguments."""
-    return {name: mask(value) if name in FIELDS else value for name, value in fields.items()}
+def mask_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a task, or of a change to it, with masked arguments, headers and webhook."""
+    shown = {name: mask(value) if name in FIELDS else value for name, value in fields.items()}
+    if webhook := (fields.get("notify") or {}).get("webhook"):
+        address = urlsplit(webhook)
+        shown["notify"] = {**fields["notify"], "webhook": f"{address.scheme}://{address.hostname}/{MASK}"}
+    return shown
 
 
 def contains_mask(value: Any, name: str = "") -> bool:
-    """Return whether a client sent a mask back in place of a secret, at any depth."""
+    """Return whether a client sent a mask back in place of a whole secret, at any depth."""
     if isinstance(value, Mapping):
         return any(contains_mask(inner, str(key)) for key, inner in value.items())
     if isinstance(value, list):
         return any(contains_mask(inner) for inner in value)
     if name == "body" and isinstance(value, str):  # after an edit, it may no longer be JSON
         return any(SECRET.search(key) for key in MASKED_JSON_KEY.findall(value))
-    return bool(value == MASK and SECRET.search(name))
+    return bool(value == MASK and (SECRET.search(name) or mask(_STAND_IN, name) == MASK))
 
 
-def inner_masks(value: Any) -> Counter[str]:
-    """Count the masks at which `mask_thoroughly` would hide a secret in a text or command line, such as `token=***`."""
+def inner_masks(value: Any) -> Masks:
+    """Count the masks at which `mask` would hide a secret inside of a text or command line, such as `token=***`."""
     if MASK not in str(value):
         return Counter()
-    filled = json.loads(json.dumps(value).replace(MASK, _STAND_IN))
-    return (_masks(mask_thoroughly(filled)) - _masks(mask(filled))) & _masks(value)
+    return _masks(mask(_filled(value))) & _masks(value)
 
 
-def _masks(value: Any) -> Counter[str]:
-    return Counter(_MASK_WITH_WORD.findall(json.dumps(value)))
+def _filled(value: Any, name: str = "") -> Any:
+    """Put a secret in the place of each inner mask, and leave out the values that are masked as a whole."""
+    if name and mask(value, name) == MASK:
+        return None
+    if isinstance(value, Mapping):
+        return {key: _filled(inner, str(key)) for key, inner in value.items()}
+    if isinstance(value, list | tuple):
+        return [_filled(inner) for inner in value]
+    return value.replace(MASK, _STAND_IN) if isinstance(value, str) else value
+
+
+def _masks(value: Any) -> Masks:
+    return Counter((found[0], found[1]) for found in _MASK_IN_PLACE.finditer(json.dumps(value)))
 
 
 def contains_inner_mask(value: Any) -> bool:
@@ -74,6 +84,9 @@ def contains_inner_mask(value: Any) -> bool:
 
 def loses_secret(sent: Any, stored: Any) -> bool:
     """Return whether a mask would take the place of a secret inside of a stored text or command line."""
-    if inner_masks(sent) <= inner_masks(stored):
-        return False
-    return bool(mask_thoroughly(stored) != mask(stored))
+    return bool(inner_masks(sent) - inner_masks(stored)) and bool(added_masks(stored))
+
+
+def added_masks(value: Any) -> Masks:
+    """Count the inner masks with which a value is shown, but which it does not contain."""
+    return inner_masks(mask(value)) - inner_masks(value)

@@ -107,7 +107,7 @@ def _find_collision(exc: BaseException) -> str | None:
 
 
 def _clean(text: str) -> str:
-    return " ".join(redaction.without_secrets(secrets.mask(text, MAX_ERROR_LENGTH)).split())
+    return " ".join(redaction.mask_text(secrets.mask(text, MAX_ERROR_LENGTH)).split())
 
 
 def _describe(exc: BaseException) -> str:

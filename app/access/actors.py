@@ -104,14 +104,14 @@ def _restrict_query(state: ORMExecuteState) -> None:
 @event.listens_for(Run, "load")
 @event.listens_for(Run, "refresh")
 def _mask(row: Task | Run, *_: object) -> None:
-    """Mask the secrets in arguments for actors below the role `editor`, so that no view can forget it."""
+    """Mask arguments and webhooks for actors below the role `editor`, so that no view can forget it."""
     session = object_session(row)
     actor = current(session) if session else None
     if actor is None or actor.role.includes(Role.EDITOR):
         return
-    for name in redaction.FIELDS:
-        if row.__dict__.get(name):
-            set_committed_value(row, name, redaction.mask(row.__dict__[name]))
+    loaded = {name: row.__dict__[name] for name in (*redaction.FIELDS, "notify") if row.__dict__.get(name)}
+    for name, shown in redaction.mask_fields(loaded).items():
+        set_committed_value(row, name, shown)
 
 
 def visible_tasks(actor: Actor) -> ColumnElement[bool]:

@@ -134,7 +134,7 @@ def past_arguments(session: Session, task: Task, since: datetime) -> tuple[Any, 
         for name in arguments:
             first_change = entries.where(AuditEntry.before.has_key(name)).order_by(AuditEntry.id).limit(1)
             if (entry := session.scalar(first_change)) and entry.before:
-                arguments[name] = entry.before[name]
+                arguments[name] = redaction.mask(entry.before[name])  # earlier releases masked less
     return arguments["args"], arguments["kwargs"]
 
 
@@ -191,7 +191,7 @@ def _masked(fields: JSON | None) -> JSON | None:
     """Mask the secrets of one side of a change, and replace large arguments by a digest."""
     if fields is None:
         return None
-    masked = redaction.mask_arguments(fields)
+    masked = redaction.mask_fields(fields)
     return masked | {name: _digest_if_large(masked[name]) for name in redaction.FIELDS if name in masked}
 
 

@@ -41,8 +41,8 @@ def failure_cause(error: Mapping[str, Any]) -> str | None:
     The cause contains no password of a URL, because it is sent to people and shown to everybody.
     """
     if "cause" in error:
-        return error["cause"] and redaction.without_secrets(str(error["cause"])[:MAX_SEARCHED])
-    message = redaction.without_secrets(str(error.get("message"))[:MAX_SEARCHED])
+        return error["cause"] and redaction.mask_text(str(error["cause"])[:MAX_SEARCHED])
+    message = redaction.mask_text(str(error.get("message"))[:MAX_SEARCHED])
     message = message.replace(f"://{redaction.MASK}@", "://")  # clients with different passwords share a cause
     for pattern, cause in PATTERNS:
         if match := pattern.search(message):

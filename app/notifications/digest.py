@@ -236,7 +236,7 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
         "subject": row.subject,
         "task_id": str(row.task_id),
         "task_name": row.task_name,
-        "description": links.shorten(redaction.without_passwords(row.description), MAX_DESCRIPTION),
+        "description": links.shorten(redaction.mask_text(row.description), MAX_DESCRIPTION),
         "run_id": str(row.run_id) if row.run_id else None,
         "scheduled_for": _format_time(row.scheduled_for),
         "opened_at": json_values.format_time(row.opened_at),

@@ -174,7 +174,7 @@ def _about_incident(incident: Notice, site_url: str) -> Paragraph:
     elif _kind(incident) == "slow":  # the task no longer has its limit
         facts["why"] = "A run takes too long."
     elif incident["why"]:
-        why = redaction.without_secrets(incident["why"])
+        why = redaction.mask_text(incident["why"])
         is_error = incident["kind"] == "failed"  # other notes end with their remedy
         facts["why"] = single_line(why) if is_error else single_line(why, MAX_CAUSE)
     elif incident["cause"]:

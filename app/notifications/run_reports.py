@@ -94,8 +94,8 @@ def _compose(now: datetime, report: Any, timezone: str | None, output: Output) -
     """Return a notification with the fields of all others, and no incidents."""
     notification = str(deliveries.new_notification_id(now))
     # mask first, because a cut could separate a secret from its name
-    whole = excerpts.without_secrets(output.text()[0])
-    error = report.error and redaction.without_secrets(f"{report.error['type']}: {report.error['message']}")
+    whole = redaction.mask_text(output.text()[0])
+    error = report.error and redaction.mask_text(f"{report.error['type']}: {report.error['message']}")
     return {
         **digest.compose(digest.RUN_ENDED, Notified.OPENED, notification, now, (), {}),
         "type": digest.RUN_ENDED,

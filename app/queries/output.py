@@ -230,7 +230,7 @@ def _call(session: Session, run: Run) -> str:
         caused_by=cause(session, run),
     )
     url = placeholders.fill_masked(url, current_run)
-    return f"{kwargs.get('method', 'GET')} {redaction.without_secrets(secrets.mask(url))}: "
+    return f"{kwargs.get('method', 'GET')} {redaction.mask_text(secrets.mask(url))}: "
 
 
 def cause(session: Session, run: Run) -> Cause | None:

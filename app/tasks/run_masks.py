@@ -1,17 +1,17 @@
 """Keeps the masks in the shown arguments of a run from reaching a target, by the rule for tasks that are sent back."""
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from sqlalchemy import ColumnElement, func, select, true
 from sqlalchemy.orm import Session
 
-from app import errors, redaction, shards
+from app import errors, models, redaction, shards
 from app.access import actors
 from app.enums import Via
 from app.messages import resource_of
 from app.models import Run, Task, TaskVersion
+from app.tasks import edited_masks
 from app.tasks.checks import arguments
 from app.tasks.history import versions
 
@@ -24,6 +24,9 @@ MAX_RUNS = 10_000
 
 MAX_CALLS = 100
 """The number of different arguments among these runs that are compared."""
+
+MAX_TASKS = 1_000
+"""The number of tasks of a target that are searched for the origin of a mask."""
 
 AMBIGUOUS_ERROR = f"{redaction.MASKED_MESSAGE} The task and a recent run have different values for it."
 OTHER_HOST_ERROR = f"{redaction.MASKED_MESSAGE} The stored value belongs to another host."
@@ -47,17 +50,26 @@ def restore(session: Session, sent: Fields, task: Task, shown: Run | Task | None
         if arguments.fill_masks(restored, call) != arguments.fill_masks(restored, _call(task)):
             _reject(moved_secrets(restored, call, task.target), OTHER_HOST_ERROR)
         restored = arguments.fill_masks(restored, call)
+    if shown is not None:
+        restored = _fill_edited(restored, calls[0], task.target)
     for name in sent:
         stored = [call[name] for call in calls]
         masks = redaction.inner_masks(restored[name]) - redaction.inner_masks(stored)
         if not masks:
             continue
         # a busy system has many runs after the latest one of this task
-        of_task = _added_masks(_recent_calls(session, task.target, Run.task_id == task.id))
+        of_task = redaction.added_masks(_recent_calls(session, task.target, Run.task_id == task.id))
         shown_masks = of_task | _shown_masks(session, task.target)
         if masks & shown_masks or redaction.loses_secret(restored[name], stored):
             _reject([name])
     return restored
+
+
+def _fill_edited(sent: Fields, stored: Fields, target: str) -> dict[str, Any]:
+    """Fill the masks in the texts and commands that were edited around them, unless the call has another host."""
+    filled = {name: edited_masks.fill(value, stored[name]) for name, value in sent.items()}
+    is_moved = resource_of(target, **{**stored, **filled}) != resource_of(target, **stored)
+    return dict(sent) if is_moved else filled
 
 
 def moved_secrets(sent: Fields, stored: Fields, target: str) -> list[str]:
@@ -70,7 +82,7 @@ def moved_secrets(sent: Fields, stored: Fields, target: str) -> list[str]:
 
 
 def check_task(session: Session, fields: Fields, task: Task | None = None) -> None:
-    """Raise Invalid if a new or changed task gains a mask with which a recent run of its target is shown.
+    """Raise Invalid if a new or changed task gains a mask with which a task or recent run of its target is shown.
 
     Other asterisks may be literal, so they only cause a warning.
     """
@@ -89,12 +101,9 @@ def check_task(session: Session, fields: Fields, task: Task | None = None) -> No
 
 
 @shards.reads_everywhere
-def _shown_masks(session: Session, target: str) -> Counter[str]:
-    return _added_masks(_recent_calls(session, target, true()))
-
-
-def _added_masks(calls: list[Fields]) -> Counter[str]:
-    return redaction.inner_masks(redaction.mask_thoroughly(calls)) - redaction.inner_masks(calls)
+def _shown_masks(session: Session, target: str) -> redaction.Masks:
+    tasks = select(Task.args, Task.kwargs).where(Task.target == target, models.is_in_use(Task)).limit(MAX_TASKS)
+    return redaction.added_masks([*_recent_calls(session, target, true()), *map(_call, session.execute(tasks))])
 
 
 def _check_unambiguous(session: Session, sent: Fields, task: Task) -> None:

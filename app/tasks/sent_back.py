@@ -13,7 +13,7 @@ from app.enums import TaskState
 from app.models import Task
 from app.schemas import read_only
 from app.tasks import run_masks
-from app.tasks.history import differences
+from app.tasks.checks import arguments
 
 Fields = Mapping[str, Any]
 
@@ -23,6 +23,7 @@ STALE_WARNING = (
     "The task was at version {}, not at the sent `version`, so a newer change may be lost."
     " To reject such a request, send the version in the If-Match header."
 )
+IMPORT_ERROR = f"{redaction.MASKED_MESSAGE} To copy tasks with their secrets, use `punctual export --complete`."
 OTHER_HOST_WARNING = f"The secret that {redaction.MASK} stands for is now sent to another host."
 
 
@@ -38,12 +39,25 @@ def check_change(fields: Fields, task: Task) -> Fields:
     """Return the fields with the task's webhook in place of its mask. Raise Invalid for another state or mask."""
     if _state(fields, task.state) != task.state:
         raise errors.Invalid(errors={"state": [CHANGED_STATE_ERROR.format(task.state)]})
-    if task.notify and _has_masked_webhook(fields):
-        shown = differences.masked({"notify": task.notify})["notify"]
-        if fields["notify"]["webhook"] == shown.get("webhook"):
-            return {**fields, "notify": {**fields["notify"], "webhook": task.notify["webhook"]}}
+    fields = _with_stored_webhook(fields, task)
     _check_webhook(fields)
     return fields
+
+
+def import_errors(item: Fields, task: Task | None) -> dict[str, Any]:
+    """Return the errors of an imported definition whose masks the task of its name cannot fill."""
+    if "origin" in item:  # a complete export has the real values
+        return {}
+    stored = {name: getattr(task, name, None) or type(item[name])() for name in redaction.FIELDS if name in item}
+    filled = arguments.fill_masks(item, stored)
+    found: dict[str, Any] = {}
+    for name in stored:
+        new_masks = redaction.inner_masks(filled[name]) - redaction.inner_masks(stored[name])
+        if new_masks or redaction.contains_mask(filled[name]):
+            found[name] = [IMPORT_ERROR]
+    if _has_masked_webhook(_with_stored_webhook(item, task)):
+        found["notify"] = {"webhook": [IMPORT_ERROR]}
+    return found
 
 
 def check_new(session: Session, fields: Fields) -> None:
@@ -106,6 +120,14 @@ def _find_original(session: Session, sent_id: Any) -> Any:
         return None
     query = select(Task.state, Task.call.is_not(None).label("is_deferred")).where(Task.id == task_id)
     return session.execute(query.add_columns(Task.args, Task.kwargs, Task.message_headers)).first()
+
+
+def _with_stored_webhook(fields: Fields, task: Task | None) -> Fields:
+    if task is None or not task.notify or not _has_masked_webhook(fields):
+        return fields
+    if fields["notify"]["webhook"] != redaction.mask_fields({"notify": task.notify})["notify"].get("webhook"):
+        return fields
+    return {**fields, "notify": {**fields["notify"], "webhook": task.notify["webhook"]}}
 
 
 def _has_masked_webhook(fields: Fields) -> bool:

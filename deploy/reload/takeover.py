@@ -207,7 +207,7 @@ class Reloader:
 def _describe(exc: Exception) -> str:
     if isinstance(exc, StartError | OSError):
         return str(exc)
-    return redaction.without_secrets(f"unexpected {type(exc).__name__}: {exc}")
+    return redaction.mask_text(f"unexpected {type(exc).__name__}: {exc}")
 
 
 def _report_libraries(report: Callable[[str], None]) -> None:

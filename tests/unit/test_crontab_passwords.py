@@ -1,5 +1,7 @@
 """The names and notes of a crontab import leave passwords out."""
 
+import re
+
 import pytest
 
 from punctual.cli.importers import crontab, crontab_names
@@ -82,7 +84,7 @@ def test_a_name_masks_the_password_and_a_note_recommends_a_secret(form):
     command = form.replace("<>", PASSWORD)
     result = crontab.convert(f"@daily {command}")
     [draft] = result.drafts
-    assert draft.fields["name"] == form.replace("'<>'", "<>").replace("<>", "***") + " (@daily)"
+    assert draft.fields["name"] == re.sub(r"(?<=//)\w*:<>|'<>'|<>", "***", form) + " (@daily)"
     assert draft.fields["kwargs"]["argv"][2] == command
     assert "punctual secrets set" in str(result.notes)
     assert PASSWORD not in str(result.notes)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.notifications import excerpts
+from punctual.text import masks
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ from app.notifications import excerpts
     ],
 )
 def test_a_report_keeps_its_figures_and_words(line):
-    assert excerpts.without_secrets(line) == line
+    assert masks.mask_text(line) == line
 
 
 @pytest.mark.parametrize(
@@ -39,12 +39,12 @@ def test_a_report_keeps_its_figures_and_words(line):
         ("Authorization: Basic 12345", "Authorization: Basic ***"),
         ("password=Basic2024! DB_PASSWORD=digest99", "password=*** DB_PASSWORD=***"),
         ("token=x.digest7.rest", "token=***"),
-        ('"Authorization": "Basic\n dXNlcjpwYXNz"', '"Authorization": "Basic ***'),
+        ('"Authorization": "Basic\n dXNlcjpwYXNz"', '"Authorization": "***"'),
         ("Authorization:Basic 123456", "Authorization:Basic ***"),
-        ("tokens=5,cfg=password=abc", "tokens=5,cfg=***"),
+        ("tokens=5,cfg=password=abc", "tokens=5,cfg=password=***"),
         ("credentials=482913 tokens=12/abcdef tokens=1жд", "credentials=*** tokens=*** tokens=***"),
-        ("Bearer\nmade-up-token-1", "Bearer ***"),
+        ("Bearer\nmade-up-token-1", "Bearer\n***"),
     ],
 )
 def test_a_secret_stays_masked_beside_figures(printed, shown):
-    assert excerpts.without_secrets(printed) == shown
+    assert masks.mask_text(printed) == shown

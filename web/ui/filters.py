@@ -235,7 +235,7 @@ FILTERS = {
     "pretty": pretty,
     "code_spans": code_spans,
     "split_links": links.split,
-    "masked": redaction.mask_thoroughly,
+    "masked": redaction.mask,
     "body_text": body_text,
     "readable_message": error_pages.readable_message,
     "tick_age": nodes.tick_age,

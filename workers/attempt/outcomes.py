@@ -192,7 +192,7 @@ def clean_error(error: dict[str, Any]) -> dict[str, Any]:
     for name, value in error.items():
         if isinstance(value, str):  # not the response of an HTTP call, which counts as a result
             error[name] = secrets.mask(value)
-    message, trace = (redaction.without_passwords(error[name] or "") for name in ("message", "traceback"))
+    message, trace = (redaction.mask_text(error[name] or "") for name in ("message", "traceback"))
     return error | {"message": message[:MAX_MESSAGE], "traceback": trace[-MAX_TRACEBACK:] or None}
 
 

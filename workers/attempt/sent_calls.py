@@ -127,7 +127,7 @@ def _caller(request: Any) -> RunReference | None:
 
 def _short(text: str) -> str:
     """Return the start of a text as one line. Secrets are masked first, because a cut could leave half of one."""
-    masked = redaction.without_passwords(secrets.mask(clean(secrets.mask(text))))
+    masked = redaction.mask_text(secrets.mask(clean(secrets.mask(text))))
     return " ".join(masked.split())[:MAX_TEXT]
 
 

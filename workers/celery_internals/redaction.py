@@ -6,7 +6,6 @@ truncated before they are redacted, and are only processed if somebody is watchi
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from typing import Any, ClassVar
 
 from celery.app.events import Events
@@ -15,8 +14,8 @@ from celery.events.event import group_from
 from celery.utils.saferepr import saferepr
 from celery.worker.request import Request
 
-from app import redaction
 from punctual.execution import unwrapping
+from punctual.text.masks import mask
 from workers.celery_internals.threads import broker_steps
 
 MAX_SHOWN = 1024
@@ -29,8 +28,6 @@ MAX_WAITING_EVENTS = 10_000
 """Events that wait for the broker during an outage. Further ones are dropped."""
 
 HIDDEN = "kept in the run's record"
-
-mask = partial(redaction.mask, text=redaction.without_secrets)
 
 
 class MaskedDispatcher(EventDispatcher):  # type: ignore[misc]

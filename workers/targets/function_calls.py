@@ -68,7 +68,7 @@ class _Output(Stream):
 async def call(request: Json, python: list[str], env: dict[str, str], cwd: str | None) -> Any:
     """Return the result of a function, or raise its error."""
     function = request["function"]
-    place = {"python": shlex.join(redaction.mask_thoroughly(python)), "directory": _directory(cwd)}
+    place = {"python": shlex.join(redaction.mask(python)), "directory": _directory(cwd)}
     failure = f"Cannot call {function} with {place['python']} in {place['directory']}"
     stdout, stderr = _Output(), Stream("stderr", sys.stderr)
     request = {"args": [], "kwargs": {}} | request | place | {"worker_bin": str(Path(sys.executable).parent)}

@@ -119,10 +119,9 @@ def _restore_value(sent: Any, stored: Any, name: str = "") -> Any:
     """Restore one value. A changed list keeps its masks, because its items cannot be matched with the stored ones."""
     if isinstance(sent, Mapping) and isinstance(stored, Mapping):
         return {key: _restore_value(inner, stored.get(key), str(key)) for key, inner in sent.items()}
-    if redaction.contains_mask(sent, name) and is_equal(sent, redaction.mask(stored, name)):
+    if sent == redaction.MASK and stored is not None and redaction.contains_mask(sent, name):
         return stored
-    # copied from a list of differences, which also masks parts of texts
-    if redaction.MASK in str(sent) and is_equal({name: sent}, redaction.mask_thoroughly({name: stored})):
+    if redaction.MASK in str(sent) and is_equal(sent, redaction.mask(stored, name)):
         return stored
     return sent
 

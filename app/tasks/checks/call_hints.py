@@ -40,7 +40,7 @@ def add_whole_form(
     may_be_call = has_unknown_names and "python" in str(kwargs.get("argv"))
     if not problems or not (is_call or may_be_call):
         return problems
-    form = json.dumps(redaction.mask_thoroughly(stored or EXAMPLE), ensure_ascii=False)
+    form = json.dumps(redaction.mask(stored or EXAMPLE), ensure_ascii=False)
     messages = problems.get("args") or list(problems["kwargs"].values())[-1]
     advice = "A function's arguments go into call, as with `--call MODULE:NAME`."
     messages[-1] += f" {advice} The whole form of kwargs is {form}"

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 from app import json_values, redaction
 
@@ -20,21 +19,9 @@ class Difference(NamedTuple):
     after: Any
 
 
-def masked(fields: Fields) -> dict[str, Any]:
-    """Mask the secrets in arguments and headers, and the path of a webhook."""
-    shown = dict(fields)
-    for name in redaction.FIELDS:
-        if name in fields:
-            shown[name] = redaction.mask_thoroughly(fields[name])
-    if webhook := (fields.get("notify") or {}).get("webhook"):
-        address = urlsplit(webhook)
-        shown["notify"] = {**fields["notify"], "webhook": f"{address.scheme}://{address.hostname}/{redaction.MASK}"}
-    return shown
-
-
 def find(before: Fields, after: Fields) -> list[Difference]:
     """Return the masked values that differ in the fields of `after`."""
-    shown_before, shown_after = masked(before), masked(after)
+    shown_before, shown_after = redaction.mask_fields(before), redaction.mask_fields(after)
     found: list[Difference] = []
     for name in after:
         real = Difference((name,), before.get(name), after[name])

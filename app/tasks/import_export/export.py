@@ -68,7 +68,7 @@ def importable(session: Session, tasks: Sequence[Task]) -> list[Task]:
 
 
 def masked(task: Task) -> Line:
-    return redaction.mask_arguments(columns.with_short_notify(versions.definition(task)))
+    return redaction.mask_fields(columns.with_short_notify(versions.definition(task)))
 
 
 def read_batch(session: Session, tasks: Sequence[Task]) -> Batch:

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from cronsim import CronSim, CronSimError
 
-from punctual.cli.importers import command_passwords, crontab_names, shell_variables
+from punctual.cli.importers import crontab_names, shell_variables
 from punctual.converters.drafts import LENIENT_SETTINGS, Conversion, Unconvertible, zones
-from punctual.text import weekdays
+from punctual.text import masks, weekdays
 from punctual.types import Json
 
 FIELDS = 5
@@ -61,7 +61,7 @@ _SHELL_WORDS = {
 }
 _UNSET_NOTE = "${} is not set above this line, and shell.run does not pass it on from the worker's environment"
 _COMMAND_NOTE = (
-    "its command contains a password, which viewers can read. Store it with `punctual secrets set NAME --host shell`,"
+    "its command contains a password, which editors can read. Store it with `punctual secrets set NAME --host shell`,"
     " add NAME={{secret.NAME}} above the line, and use $NAME in the command."
     " If the changed line gets a new task, delete the old one"
 )
@@ -191,9 +191,9 @@ def _addresses(env: dict[str, str]) -> list[str]:
 
 def _note_line(state: _State, line: _Line, place: str, conversion: Conversion) -> None:
     command, user = line.command, line.user
-    if command_passwords.mask(command) != command:
+    if masks.mask_text(command) != command:
         conversion.note(place, _COMMAND_NOTE)
-    elif state.comment and command_passwords.mask(state.comment) != state.comment:
+    elif state.comment and masks.mask_text(state.comment) != state.comment:
         conversion.note(place, _COMMENT_NOTE)
     if found := _FIRST_PROCESS.search(command):
         conversion.note(place, _FIRST_PROCESS_NOTE.format(found[0]))
@@ -271,7 +271,7 @@ def _expression(line: str) -> tuple[str, str]:
     words = line.split(None, FIELDS)
     expression = " ".join(words[:FIELDS])
     if len(words) < FIELDS or not _is_expression(expression):
-        shown = " ".join(command_passwords.mask(line).split()[:FIELDS])  # it may be a command, such as `export`
+        shown = " ".join(masks.mask_text(line).split()[:FIELDS])  # it may be a command, such as `export`
         raise Unconvertible(f"{shown!r} is not a valid time, or never matches")
     rest = words[FIELDS] if len(words) > FIELDS else ""
     extra_field = _first_word(rest)[0]

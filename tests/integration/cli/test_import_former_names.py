@@ -200,3 +200,40 @@ def test_the_table_of_changes_masks_names_and_commands(former, punctual, tmp_pat
     assert re.search(r"^update\s+mysql -p\*\*\* \(0 1 .*kwargs.*mysql -p\*\*\*", table, re.MULTILINE)
     assert re.search(r"^delete\s+mysqldump -p\*\*\* \(0 1 ", table, re.MULTILINE)
     assert not re.search(f"{FIRST}|{SECOND}|{THIRD}", table)
+
+
+KEY, OTHER_KEY = "Zq81mWv03LpXa7YtHn5cRd2kUe9w", "5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278"
+
+
+@pytest.mark.parametrize("path", ["cron/{}", "run/{}/now", "run?k={}"])
+def test_lines_that_differ_only_in_a_random_part_keep_their_tasks(import_, tasks, path):
+    lines = [f"0 1 * * * curl https://example.com/{path.format(key)}\n" for key in (KEY, OTHER_KEY)]
+    import_("".join(lines))
+    first = tasks()
+    assert len(first) == 2
+    assert not re.search(f"{KEY[:8]}|{OTHER_KEY[:8]}", str(list(first)))
+    import_("".join(reversed(lines)))
+    assert tasks() == first
+
+
+def test_parts_of_a_crontab_that_differ_only_in_an_id_get_two_tasks(import_, tasks):
+    for key in (KEY, OTHER_KEY):
+        import_(f"0 1 * * * curl https://example.com/customers/{key}/sync\n")
+    assert len(tasks()) == 2
+
+
+@pytest.mark.parametrize("file", ["jobs.cron", "moved.cron"])
+@pytest.mark.parametrize(
+    "title",
+    [
+        f"mysql -p*** && curl https://u:***@example.com/run/{KEY}",
+        "mysql -p*** && curl https://u:***@example.com/run/Zq81mWv03LpXa7YtHn5cRd… 1a2b3c",
+    ],
+)
+def test_a_task_that_has_a_key_in_its_name_is_found_again(former, import_, tasks, title, file):
+    command = f"mysql -p{FIRST} && curl https://u:{SECOND}@example.com/run/{KEY}"
+    task = former(command, name=f"{title} (0 1 * * *)")
+    assert "Rename it" in import_(f"0 1 * * * {command}\n", file=file)
+    assert tasks() == {task["name"]: command}
+    import_(f"0 1 * * * {command.replace(FIRST, THIRD)}\n", file=file)
+    assert tasks() == {task["name"]: command.replace(FIRST, THIRD)}

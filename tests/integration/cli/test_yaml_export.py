@@ -209,9 +209,8 @@ def test_secrets_stay_masked_are_named_and_survive_the_adoption(punctual, create
     task = create("sync", kwargs=kwargs)
     notes = punctual("export", "--yaml", "--output", str(file)).stderr
     assert "hunter-two" not in file.read_text() + notes
-    assert file.read_text().startswith("# Masked: kwargs.body, kwargs.headers.Authorization. ")
+    assert file.read_text().startswith("# Masked: kwargs.body, kwargs.headers.Authorization, kwargs.url. ")
     assert "sync: masked: kwargs.body, kwargs.headers.Authorization" in notes
-    assert "sync: not masked, but perhaps secret: kwargs.url" in notes
     assert "hunter-two" not in apply(None, *ADOPT).output
     with db.transaction() as session:
         assert session.get(Task, UUID(task["id"])).kwargs == kwargs
@@ -296,7 +295,7 @@ def test_a_limit_is_saved_only_with_valid_tasks(client, apply, file):
     assert (limits(), stored(client, "a")["limit"]) == ([3], "api")
 
 
-def test_the_export_warns_of_secrets_in_commands_and_addresses(punctual, create):
+def test_the_export_masks_secrets_in_commands_and_addresses(punctual, create):
     exposed = [
         "curl -H 'Authorization: Bearer abc' https://example.com",
         "PGPASSWORD=abc pg_dump shop",
@@ -314,7 +313,9 @@ def test_the_export_warns_of_secrets_in_commands_and_addresses(punctual, create)
     ]
     create("sync", args=exposed + harmless)
     paths = ", ".join(f"args.{position}" for position in range(len(exposed)))
-    assert punctual("export", "--yaml").stderr == f"warning: sync: not masked, but perhaps secret: {paths}\n"
+    exported = punctual("export", "--yaml")
+    assert exported.stderr == f"note: sync: masked: {paths}\n"
+    assert "abc" not in exported.stdout
 
 
 def test_a_predecessor_that_the_filters_leave_out_is_masked_too(punctual, create):
@@ -338,8 +339,10 @@ def test_secrets_in_the_words_and_variables_of_a_command_are_named(punctual, cre
     ]
     harmless = [["mkdir", "-pv", "a"], "mysql -P3306 -p$PW", 'curl -u "me:$PW"', "docker run -u 1:1 a", "BYPASS=1 tool"]
     create("sync", args=exposed + harmless, kwargs={"env": {"DB_PASS": "abc", "FTP_PASS": "{{secret.FTP}}"}})
-    paths = "args.0, args.1, args.2, args.3, args.4, kwargs.env.DB_PASS"
-    assert punctual("export", "--yaml").stderr == f"warning: sync: not masked, but perhaps secret: {paths}\n"
+    paths = "args.0.2, args.1.2, args.2, args.3.1, args.4, kwargs.env.DB_PASS"
+    exported = punctual("export", "--yaml")
+    assert exported.stderr == f"note: sync: masked: {paths}\n"
+    assert "abc" not in exported.stdout
 
 
 def test_a_file_disables_and_enables_an_existing_task(apply, client, punctual, file):

@@ -3,7 +3,7 @@
 import pytest
 
 from app.tasks.history.versions import MAX_VERSIONS
-from punctual.text.masks import mask_thoroughly
+from punctual.text.masks import mask
 from workers.apps import remote_api
 
 pytestmark = pytest.mark.thorough
@@ -38,7 +38,7 @@ def refusal(client, path, body, method="POST"):
 def test_the_shown_arguments_of_a_run_start_no_run_and_enter_no_task(system, client, value):
     task, other = system.create(schedule=MANUAL), system.create(schedule=MANUAL, name="other")
     start(system, task, value=value)
-    shown = {"kwargs": mask_thoroughly({"value": value, "added": 1})}
+    shown = {"kwargs": mask({"value": value, "added": 1})}
     new = {"target": "debug.echo", "schedule": {"type": "now"}, **shown}
     for request in (
         (f"/tasks/{task['id']}/run", shown),
@@ -82,8 +82,8 @@ def test_the_mask_of_a_run_is_never_filled_with_the_secret_of_its_task(system, c
     run = start(system, task, **own)
     assert received(system, run) == own
     system.call("PATCH", f"/tasks/{task['id']}", json={"priority": 1})
-    shown = {"kwargs": mask_thoroughly(own) | {"days": 3}}
-    assert "different" in refusal(client, f"/tasks/{task['id']}/run", {"kwargs": mask_thoroughly(own)})
+    shown = {"kwargs": mask(own) | {"days": 3}}
+    assert "different" in refusal(client, f"/tasks/{task['id']}/run", {"kwargs": mask(own)})
     assert received(system, system.call("POST", f"/runs/{run['id']}/retry", json=shown)) == own | {"days": 3}
 
 

@@ -5,11 +5,12 @@ from typing import Any
 import marshmallow as ma
 from marshmallow import fields
 
+from app import redaction
 from app.models import TaskVersion
 from app.schemas import Schema
 from app.schemas.fields import Integer, Time
 from app.schemas.tasks import MAX_COUNT
-from app.tasks.history import differences, versions
+from app.tasks.history import versions
 
 
 class ChangedValueSchema(Schema):
@@ -38,7 +39,7 @@ class VersionSchema(Schema):
     def _mask(self, row: TaskVersion, **_: Any) -> dict[str, Any]:
         return {
             "version": row.version,
-            "definition": differences.masked(row.definition),
+            "definition": redaction.mask_fields(row.definition),
             "replaced_at": row.replaced_at,
             "replaced_by": row.replaced_by,
             "changes": [each._asdict() for each in versions.changes(row)],

@@ -143,7 +143,7 @@ def _task_lines(entry: AuditEntry) -> list[Line]:
 
 def _new_task_lines(fields: Mapping[str, Any]) -> list[Line]:
     """Describe the call, the schedule and the labels."""
-    call = SimpleNamespace(**{"target": "", "args": [], "kwargs": {}} | differences.masked(fields))
+    call = SimpleNamespace(**{"target": "", "args": [], "kwargs": {}} | redaction.mask_fields(fields))
     first = Line("Target", after=call.target)
     if call.target in CALL_TITLES and not (_is_digest(call.args) or _is_digest(call.kwargs)):
         title = "Function" if wording.function_name(call) else CALL_TITLES[call.target]

@@ -76,7 +76,7 @@ def show_task(task_id: UUID) -> flask.Response:
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs}
         if schedule_types.of(task.schedule).is_on_demand:  # every run opens its dialog, and screens get shared
-            arguments = redaction.mask_arguments(arguments)
+            arguments = redaction.mask_fields(arguments)
         form = run_dialog.fill(session, task.target, **arguments)
     zone, states = rendering.zone().key, [run.state for run in reversed(runs)]
     return page(

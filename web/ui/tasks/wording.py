@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from app import errors, redaction, schedules
+from app import errors, schedules
 from app.arguments import placeholders
 from app.enums import Health, RunState
 from app.messages import COMMAND, UPSTREAM_WAIT
@@ -19,6 +19,7 @@ from app.settings import load as load_settings
 from app.tasks.system.problems import Problem
 from app.upstream import awaited
 from punctual import CurrentRun, _time_limits, schedule_types
+from punctual.text import masks
 from web.ui import filters, rendering
 from web.ui.fields import plain, scripts
 from web.ui.fields.calls import REQUEST
@@ -48,10 +49,6 @@ MIN_SKIPPED = 3
 MAX_CALL_LINE = 44
 """A longer call of a function gets a line for each argument."""
 
-_WORD = "[a-z]{1,15}[0-9]{0,2}"
-_TOKEN = re.compile(rf"(?<=/)(?!{_WORD}([-_.]{_WORD})+(/|$))([^/]{{20,}}|(?=[^/]*[0-9])[^/]{{9,}})")
-"""A part of a path that may be a secret, as in the address of a webhook. Words such as `sync-s3-buckets` are none."""
-
 
 class Setting(NamedTuple):
     """One of the four lines that state a task's settings."""
@@ -76,13 +73,16 @@ def call_line(task: TaskLike) -> str:
     """Return the call on one line: `POST host/path`, the command, or the function. Evident secrets are masked."""
     arguments = _arguments(task)
     if task.target == REQUEST:
-        address = re.split("[?#]", redaction.without_passwords(str(arguments.get("url", ""))).split("://", 1)[-1])[0]
-        return f"{arguments.get('method', 'GET')} {_TOKEN.sub('…', address)}"
+        url = masks.without_random_parts(str(arguments.get("url", "")))
+        address = re.split("[?#]", url.split("://", 1)[-1])[0]
+        return f"{arguments.get('method', 'GET')} {address.replace(f'/{masks.MASK}', '/…')}"
     if function := function_name(task):
         return function
     if task.target == COMMAND and isinstance(argv := arguments.get("argv"), list):
         script = scripts.texts_of(argv).get("command")
-        return redaction.without_secrets(re.sub(r"^#!.*\n\s*", "", script) if script else shlex.join(map(str, argv)))
+        if script:
+            return masks.mask_text(re.sub(r"^#!.*\n\s*", "", script))
+        return shlex.join(map(str, masks.mask(argv))).replace(f"'{masks.MASK}'", masks.MASK)
     if task.target == UPSTREAM_WAIT and (keys := awaited.keys_of(task.kwargs)):
         return f"wait for {', '.join(keys)}"
     return str(task.target)
@@ -103,7 +103,7 @@ def call_text(task: TaskLike, run: CurrentRun | None = None, *, is_masked: bool 
     arguments = _arguments(task)
     if run and task.target in placeholders.ARGUMENTS:
         arguments = placeholders.fill_hidden(task.target, arguments, run)
-    hide = redaction.mask_thoroughly if is_masked else lambda value: value
+    hide = masks.mask if is_masked else lambda value: value
     arguments = hide(arguments)
     try:
         if task.target == REQUEST:
@@ -294,7 +294,7 @@ def _value_text(value: Any) -> str:
 
 
 def _headers(headers: Mapping[str, Any]) -> str:
-    return json.dumps(redaction.mask(headers), ensure_ascii=False)
+    return json.dumps(masks.mask(headers), ensure_ascii=False)
 
 
 @blp.app_template_filter()

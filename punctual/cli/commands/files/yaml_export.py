@@ -1,7 +1,6 @@
 """`punctual export --yaml`: a short file for `apply`, with the predecessors, calendars and limits of its tasks."""
 
 import json
-import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
@@ -14,10 +13,10 @@ from punctual.cli.commands.files import applied_states, field_types
 from punctual.cli.console import Console
 from punctual.cli.errors import clean, clean_json
 from punctual.cli.importers import yaml_tasks
+from punctual.text import masks
 from punctual.types import Json
 
-MASK = "***"
-SECRET_FIELDS = ("args", "kwargs", "message_headers")
+SECRET_FIELDS = ("args", "kwargs", "message_headers", "notify")
 
 DEFAULT_WINDOW = 86_400
 """The `catchup.window` that the server gives to a recurring task."""
@@ -27,25 +26,6 @@ DEFERRED_CALL_LABEL = ("source", "apply_async")
 LIST_WIDTH = 80
 """A list with fewer characters is written on one line."""
 
-_MASK_IN_TEXT = re.compile(r'"\s*:\s*"\*\*\*"')
-_SECRET_IN_TEXT = re.compile(
-    r"""
-    ://(?:[^/?#\s:@]*+:)?+(?!\{\{|\$)[^/?#\s@]++@  # a user or password in a URL
-    | (?:token|key|secret|pass(?:word|wd|phrase)|(?<![a-z])pass|pwd|_pw|signature|\bsig)
-      =["']?+(?!\{\{|\$)\S  # a parameter, option or variable
-    | --(?!no-)[\w-]{0,40}(?:token|key|secret|pass(?:word|wd|phrase)|-pass|(?<=--)pass)\s++["']?+(?!\{\{|[$-])\S
-    | \bcurl\s[^|;]{0,300}?(?<=\s)(?:-[a-z]{0,5}u|--(?:proxy-)?user)[\s=]*+[^\s:]{0,100}+:["']?+(?!\{\{|\$)\S
-    | \b(?:mysql|mariadb)[^|;]{0,300}?\s(?-i:-p)["']?+(?!\{\{|\$)\S
-    | \b(?:sshpass\s++-p|redis-cli[^|;]{0,300}?\s-a)\s*+["']?+(?!\{\{|\$)\S
-    | authorization:\s*+(?:(?:bearer|basic|token)\s++)?+(?!\{\{|\$)\S
-    | (?:hooks\.slack\.com/services|discord\.com/api/webhooks)/(?!\{\{|\$)
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
-"""The secrets inside of a URL or command. A placeholder or a variable in their place is none."""
-
-_SECRET_NAME = re.compile(r"[._-](?:pass|passwd|passphrase|pwd|pw)$", re.IGNORECASE)
-"""The end of the path of a value that may be secret, such as `kwargs.env.DB_PASS`."""
 
 
 def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
@@ -152,40 +132,11 @@ def _short(fields: Json, defaults: Json, prefix: str = "") -> Json:
 
 
 def _secret_comments(console: Console, entry: Json) -> Iterator[str]:
-    """Name the masked values above their task, and warn of secrets that the server does not mask."""
+    """Name the masked values above their task."""
     fields = {name: entry[name] for name in SECRET_FIELDS if name in entry}
-    texts = dict(_texts(fields, ""))
-    exposed = _find_exposed(fields, "")
-    if "webhook" in entry.get("notify", ()):
-        exposed.append("notify.webhook")
-    if exposed:
-        console.say(f"warning: {entry['name']}: not masked, but perhaps secret: {output.cell(exposed)}")
-    if masked := [path for path, text in texts.items() if text == MASK or _MASK_IN_TEXT.search(text)]:
+    if masked := [path for path, text in _texts(fields, "") if masks.MASK in text]:
         console.say(f"note: {entry['name']}: masked: {output.cell(masked)}")
         yield clean(f"# Masked: {', '.join(masked)}. `apply` keeps the stored values; a new task needs the real ones.")
-
-
-def _find_exposed(value: Any, path: str) -> list[str]:
-    """Return the paths of the values that look secret."""
-    if not isinstance(value, dict | list):
-        return [path] if _is_exposed(value, path) else []
-    found = []
-    for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
-        found += _find_exposed(inner, f"{path}.{key}" if path else str(key))
-    if isinstance(value, list) and not found:  # in a command, an option and its value are separate words
-        command = " ".join(str(word) for word in value if isinstance(word, str | int))
-        if _SECRET_IN_TEXT.search(command):
-            return [path]
-    return found
-
-
-def _is_exposed(value: Any, path: str) -> bool:
-    if not value or isinstance(value, bool):
-        return False
-    text = str(value)
-    if _SECRET_NAME.search(path) and not text.startswith((MASK, "{{")):
-        return True
-    return _SECRET_IN_TEXT.search(text) is not None
 
 
 def _texts(value: Any, path: str) -> Iterator[tuple[str, str]]:

@@ -1,0 +1,72 @@
+"""Decides whether the value of an argument, a header, a variable, an option or a URL's parameter looks secret."""
+
+import re
+from functools import lru_cache
+
+from punctual.text import random_parts
+
+SECRET = re.compile(
+    r"passw|pwd|passphrase|secret|token|credential|cookie|signature|session.?id|authoriz|authentic|x-auth"
+    r"|(?:private|api|access|account|auth|encryption|signing|master|license).?key|-key$|^key$"
+    r"|(?:^|[_.-]|^ssh|^db|^pg)(?:pass|pw|auth|sig)$",
+    re.IGNORECASE,
+)
+"""The names of secrets. A header such as `Ocp-Apim-Subscription-Key` is one, but an argument `cache_key` is not."""
+
+KEYWORD = re.compile(
+    r"(?:p(?:ass|w)|s(?:ecret|ig|ession)|token|c(?:redential|ookie|ode(?<=[?&]code))|auth|key)[\w.%\]-]*+",
+    re.IGNORECASE,
+)
+"""The end of each name that may be that of a secret. It is quick to search for."""
+
+_ENDING = re.compile(
+    r"(?:passw(?:or)?d|passphrase|secret|token|credentials?|cookie|authorization|[a-z]key|(?:api|secret|access).key"
+    r"|[_.-](?:pass|pwd?|key|auth|bearer))$",
+    re.IGNORECASE,
+)
+_REFERENCE = re.compile(
+    r"^-*(?:no|skip|ask)-|(?:[_.-]|(?<=[a-z])(?=[A-Z]))(?i:file|path|dir|fd|stdin|name|type|jar|command|days|ttl|length)$"
+    r"|(?i:tokenizer)"
+)
+"""A name that only refers to a secret, such as `--password-file`."""
+
+_OTHER_KEY = re.compile(r"(?<!cache)(?<!sort)(?<!object)(?<!primary)(?<!partition)(?<!idempotency)[_.]key$", re.I)
+
+_COUNTED = re.compile(
+    r"(?i:(?:ord|ation)?(?:s|[_.-]?(?:count|total|errors|failures|resets|usage|limit))|(?:at)?ed)(?![a-z])"
+)
+"""The endings that turn the name of a secret into that of a figure, as in `tokens` and `token_count`."""
+
+_UNIT = r"[kmb]?(?:/(?:s|sec|min|h|day|\d{1,12}))?|[\u4e00-\u9fff]{1,2}"
+_FIGURE = re.compile(
+    rf"\W?\d{{1,12}}(?:[,.]\d{{1,17}}){{0,4}}(?:{_UNIT})(?:\W*+$|[^\w,;|\uff0c\u3001]*+[,;|\uff0c\u3001][\w.-]++=)",
+    re.IGNORECASE,
+)
+"""A number with its unit. Further fields may follow it, as in `tokens=12,errors=0`."""
+
+_PASSES = re.compile(r"(?:^|[_.-])pass=\d{1,3}\W*$", re.IGNORECASE)
+"""A number of passed tests, or of a round."""
+
+
+def is_secret(name: str, value: str) -> bool:
+    """Return whether a value looks secret under its name."""
+    if not is_secret_name(name):
+        is_key = _OTHER_KEY.search(name) and len(value) >= random_parts.MIN_LENGTH and not re.search("[/.]", value)
+        return bool(is_key and (name.isupper() or random_parts.is_random(value)))
+    return not (_is_counted(name) and _FIGURE.match(value)) and not _PASSES.search(f"{name}={value}")
+
+
+@lru_cache(maxsize=1024)
+def is_secret_name(name: str) -> bool:
+    return bool(SECRET.search(name)) and not _REFERENCE.search(name)
+
+
+def ends_with_secret(name: str) -> bool:
+    """Return whether a name is about the secret itself, unlike `--clear-cookies` or `TokenExpiredError`."""
+    return _ENDING.search(name) is not None
+
+
+def _is_counted(name: str) -> bool:
+    if name.lower().endswith("credentials"):  # the plural usually means one secret
+        return False
+    return all(_COUNTED.match(name, word.end()) for word in SECRET.finditer(name))
