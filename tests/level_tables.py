@@ -143,6 +143,7 @@ GATE = {
     "test_marked_secret": ["*"],
     "test_project_logging": ["*"],
     "test_planted_secrets": ["*"],
+    "test_ways_of_secrets": ["*"],
     "test_permissions": ["*"],
     "test_permissions_postgresql": ["*"],
     "test_permissions_redis": ["*"],

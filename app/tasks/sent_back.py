@@ -51,10 +51,12 @@ def import_errors(item: Fields, task: Task | None) -> dict[str, Any]:
     stored = {name: getattr(task, name, None) or type(item[name])() for name in redaction.FIELDS if name in item}
     filled = arguments.fill_masks(item, stored)
     found: dict[str, Any] = {}
-    for name in stored:
-        new_masks = redaction.inner_masks(filled[name]) - redaction.inner_masks(stored[name])
-        if new_masks or redaction.contains_mask(filled[name]):
-            found[name] = [IMPORT_ERROR]
+    if _has_new_mask(filled.get("args"), stored.get("args")):
+        found["args"] = [IMPORT_ERROR]
+    for name in stored.keys() - {"args"}:
+        for key, value in filled[name].items():
+            if _has_new_mask({key: value}, stored[name]):
+                found.setdefault(name, {})[key] = [IMPORT_ERROR]
     if _has_masked_webhook(_with_stored_webhook(item, task)):
         found["notify"] = {"webhook": [IMPORT_ERROR]}
     return found
@@ -120,6 +122,12 @@ def _find_original(session: Session, sent_id: Any) -> Any:
         return None
     query = select(Task.state, Task.call.is_not(None).label("is_deferred")).where(Task.id == task_id)
     return session.execute(query.add_columns(Task.args, Task.kwargs, Task.message_headers)).first()
+
+
+def _has_new_mask(sent: Any, stored: Any) -> bool:
+    if redaction.MASK not in str(sent):
+        return False
+    return redaction.contains_mask(sent) or bool(redaction.inner_masks(sent) - redaction.inner_masks(stored))
 
 
 def _with_stored_webhook(fields: Fields, task: Task | None) -> Fields:

@@ -42,11 +42,16 @@ _OPTIONS = [re.compile(rf"(?<!\S){option}") for option in (*_PASSWORDS.values(),
 _PROGRAM = re.compile(rf"(?<![\w.-])(?:({')|('.join([*_PASSWORDS, *_LOGINS])}))(?= )")
 """A program's name, in the group that has the number of its option."""
 
+_ANY_OPTION = re.compile(r" (?:-[A-Za-z-]|(?<=sqlplus )|(?<=pdp )|(?<=rman ))")
+"""A quick test that spares most texts the search for programs."""
+
 _LOGIN_PASSWORD = re.compile(r"""[:,%](?P<value>.*[^"'])""")
 
 
 def find(text: str) -> Iterator[tuple[int, int]]:
     """Yield the start and the end of each password."""
+    if not _ANY_OPTION.search(text):
+        return
     searched = [0] * len(_OPTIONS)  # each option is searched once in a command, so that a text takes linear time
     for program in _PROGRAM.finditer(text):
         kind = (program.lastindex or 1) - 1

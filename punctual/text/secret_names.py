@@ -13,11 +13,8 @@ SECRET = re.compile(
 )
 """The names of secrets. A header such as `Ocp-Apim-Subscription-Key` is one, but an argument `cache_key` is not."""
 
-KEYWORD = re.compile(
-    r"(?:p(?:ass|w)|s(?:ecret|ig|ession)|token|c(?:redential|ookie|ode(?<=[?&]code))|auth|key)[\w.%\]-]*+",
-    re.IGNORECASE,
-)
-"""The end of each name that may be that of a secret. It is quick to search for."""
+KEYWORDS = ("pass", "pw", "secret", "sig", "session", "token", "credential", "cookie", "auth", "key", "?code", "&code")
+"""Each name of a secret contains one of these. They are far quicker to search for than an expression."""
 
 _ENDING = re.compile(
     r"(?:passw(?:or)?d|passphrase|secret|token|credentials?|cookie|authorization|[a-z]key|(?:api|secret|access).key"

@@ -13,9 +13,9 @@ from punctual.text import command_passwords, random_parts, secret_names
 from punctual.text.command_passwords import PLAIN, VALUE
 
 MAX_NAME = 64
-"""Characters of a name that are read before its keyword."""
+"""Characters of a name that are read up to the end of its keyword."""
 
-MAX_JUDGED = 200
+MAX_JUDGED = 100
 """Characters of a value that decide whether it is secret."""
 
 _NAME_CHARACTERS = f"{ascii_letters}{digits}_.-"
@@ -47,18 +47,25 @@ _HOOK = re.compile(
 _BEFORE_KEY = re.compile(r"(?<![a-z])(?:(?:web)?hook|ping|cron|token|key|secret|trigger|push|heartbeat|nosnch)", re.I)
 """A word after which the random parts of a URL are keys. Elsewhere they are usually IDs, which a reader needs."""
 
-_PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY[A-Z ]{0,6}-----(?>(?:\s|\\n)*)(?P<value>(?>(?:[^-]|-(?!--))+))")
+_PRIVATE_KEY = re.compile(
+    r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY[A-Z ]{0,6}-----(?>(?:\s|\\n)*)(?P<value>(?>(?:[^-]|-(?!--))+))"
+)
 
 _CREDENTIAL = re.compile(rf"\b(?:(?P<bearer>bearer)\s++|(?:basic|digest)[ \t]++)(?P<value>(?>{PLAIN}+))", re.IGNORECASE)
 _SHORT_WORD_IN_SENTENCE = re.compile(r"[^\W\d_]{1,3} [^\W\d_]")
 _WORDS = re.compile(r"\W*+(?>(?:(?:[A-Z]?[a-z]{1,20}+|[A-Z]{1,20}+|\d++)(?:[-_./',]|(?!\w)))*)\W*+")
 
-_SIGN = re.compile(r"""(?P<quote>\\*+["'])?(?P<before> *+)(?P<sign>=>|[:=>]|is |)(?P<after>[ \t]*+)""")
+_SIGN = re.compile(r"""[\w.%\]-]*+(?P<all>(?P<quote>\\*+["'])? *+(?P<sign>=>|[:=>]|is |)(?P<after>[ \t]*+))""")
+"""The rest of a name, and the text between it and its value."""
+
 _VALUE = re.compile(VALUE)
 _QUERY_VALUE = re.compile(rf"(?P<value>(?>(?:(?![&#]){PLAIN})+))")
 _HEADER_NAME = re.compile(r"(?i:(?:proxy-)?authorization|(?:set-)?cookie|x-.*|api-?key)|[A-Z]\w*+(?>(?:-[A-Z]\w*+)+)")
 _HEADER_VALUE = re.compile(rf"(?>(?:{_SCHEMES}(?=\S))?)(?P<value>(?>{PLAIN}+)(?>(?:[;,]? [\w.-]++=(?>{PLAIN}+))*))")
 _ELEMENT_VALUE = re.compile(r"(?P<value>[^<>\n]++)")
+_OPTION = re.compile("-(?!p(?!ass|w|rivate|roxy))")
+"""The start of an option's name. In `-pMySecret`, the rest is a password."""
+
 _END_OF_LINE = re.compile(r"[ \t\r]*+(?:\n|\Z)")
 _STRING = (
     r"""(?s:b?(?:"(?P<double>(?>(?:\\.|[^"\\])*))"?|'(?P<single>(?>(?:\\.|[^'\\])*))'?"""
@@ -79,12 +86,14 @@ class Span(NamedTuple):
 
 def find(text: str) -> list[Span]:
     """Return the secrets of a text by their position. They may overlap."""
-    spans = [*_find_named(text), *_find_credentials(text)]
-    if " " in text:
-        spans += (Span(*span) for span in command_passwords.find(text))
+    lower = text.encode("ascii", "replace").decode().lower()  # with the same length
+    spans = [*_find_named(text, lower), *(Span(*span) for span in command_passwords.find(text))]
+    if "bearer" in lower or "basic" in lower or "digest" in lower:
+        spans += _find_credentials(text)
     if "://" in text:
         spans += _find_in_urls(text)
-    spans += (Span(*key.span("value")) for key in _PRIVATE_KEY.finditer(text))
+    if "PRIVATE KEY" in text:
+        spans += (Span(*key.span("value")) for key in _PRIVATE_KEY.finditer(text))
     return sorted(span for span in spans if not _is_harmless(text[span.start : span.end]))
 
 
@@ -118,30 +127,32 @@ def _find_credentials(text: str) -> Iterator[Span]:
             yield Span(*found.span("value"))
 
 
-def _find_named(text: str) -> Iterator[Span]:
+def _find_named(text: str, lower: str) -> Iterator[Span]:
     """Yield the value after each secret name. Other values may contain further names, as URLs do."""
+    present = [keyword for keyword in secret_names.KEYWORDS if keyword in lower]
     position = 0
-    while keyword := secret_names.KEYWORD.search(text, position):
-        position = keyword.end()
-        head = text[max(0, keyword.start() - MAX_NAME) : keyword.start()]
-        start = keyword.start() - len(head) + len(head.rstrip(_NAME_CHARACTERS))
-        sign = _SIGN.match(text, position)
-        if sign and (span := _find_value(text, start, sign)):
+    for end in sorted(found.end() for keyword in present for found in re.finditer(re.escape(keyword), lower)):
+        if end <= position or not (sign := _SIGN.match(text, end)):
+            continue
+        position = sign.start("all")
+        head = text[max(0, end - MAX_NAME) : end]
+        name = head[len(head.rstrip(_NAME_CHARACTERS)) :] + text[end:position]
+        if span := _find_value(text, name, sign):
             yield span
             position = span.end
 
 
-def _find_value(text: str, start: int, sign: re.Match[str]) -> Span | None:
-    """Return the secret that follows the name between `start` and `sign`, if there is one."""
-    name, previous = text[start : sign.start()], text[start - 1 : start]
+def _find_value(text: str, name: str, sign: re.Match[str]) -> Span | None:
+    """Return the secret that follows a name and its sign, if there is one."""
+    previous = text[max(0, sign.start("all") - len(name) - 1)]
     if sign["quote"]:
         return _find_field(text, name, sign) if sign["sign"] in {":", "=>"} else None
     pattern = _VALUE
-    if sign[0] == "=" and previous in {"?", "&", "#"}:
+    if sign["all"] == "=" and previous in {"?", "&", "#"}:
         pattern = _QUERY_VALUE
     elif sign["sign"] == ":" and _HEADER_NAME.fullmatch(name):
         pattern = _HEADER_VALUE
-    elif sign[0] == ">" and previous == "<":
+    elif sign["all"] == ">" and previous == "<":
         pattern = _ELEMENT_VALUE
     beginning = pattern.match(text, sign.end(), sign.end() + MAX_JUDGED)
     if beginning is None or _is_harmless(value := beginning["value"]):
@@ -149,7 +160,9 @@ def _find_value(text: str, start: int, sign: re.Match[str]) -> Span | None:
     if pattern is _QUERY_VALUE and name.lower().endswith(("_key", "code")):
         is_secret = name != "code" or random_parts.is_random(value)
     else:
-        is_secret = secret_names.is_secret(name, value) and (pattern is not _VALUE or _is_assigned(name, sign, beginning))
+        is_secret = secret_names.is_secret(name, value) and (
+            pattern is not _VALUE or _is_assigned(name, sign, beginning)
+        )
     whole = is_secret and pattern.match(text, sign.end())
     return Span(*whole.span("value")) if whole else None
 
@@ -159,16 +172,16 @@ def _is_assigned(name: str, sign: re.Match[str], found: re.Match[str]) -> bool:
     value, text = found["value"], found.string
     if name.startswith("-") and name.endswith("-key") and not re.search("api|secret|access", name):
         return len(value) >= random_parts.MIN_LENGTH and "/" not in value and value[0] != "-"  # unlike `sort --key=2`
-    if sign[0] == "=":
+    if sign["all"] == "=":
         return True
-    if sign[0].isspace() and name.startswith("-"):
+    if sign["all"].isspace() and _OPTION.match(name):
         return value[0] != "-" and (secret_names.ends_with_secret(name) or random_parts.is_random(value))
     if sign["sign"] in {":", "=", "=>"} and sign["after"] and secret_names.ends_with_secret(name):
-        start = sign.start() - len(name)
+        start = sign.start("all") - len(name)
         begins_line = f"\n{text[max(0, start - MAX_NAME) : start]}".rstrip(" \t-").endswith("\n")
         if value[0] in "'\"" or (begins_line and _END_OF_LINE.match(text, found.end())):
             return len(value) > len("'<'")  # a parser's "unexpected token"
-    elif not (sign[0] and re.fullmatch("(?i)passw(?:or)?d|passphrase|pw", name)):
+    elif not (sign["all"] and re.fullmatch("(?i)passw(?:or)?d|passphrase|pw", name)):
         return False
     return _GENERATED.match(value) is not None
 

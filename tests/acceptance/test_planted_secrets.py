@@ -3,13 +3,11 @@
 import base64
 import json
 import os
-from contextlib import contextmanager
-from threading import Event, Thread
 
 import httpx
 import pytest
 import redis
-from support import backups, receivers
+from support import backups, monitors, receivers
 from support.collector import Collector
 from support.ports import refusing_url
 from support.stores import BROKER, ROOT, poll
@@ -127,31 +125,6 @@ def stack(make_stack, collector, receiver, sink, closed_url, tmp_path):
     stack.stop_all()
 
 
-@contextmanager
-def events(stack):
-    """Yield a list of the events that workers send to Flower and other monitors."""
-    seen = []
-    with stack.app.connection() as connection:
-        monitor = stack.app.events.Receiver(connection, handlers={"*": seen.append})
-        consumes = Event()
-        monitor.on_consume_ready = lambda *_, **__: consumes.set()
-        thread = Thread(target=monitor.capture, daemon=True)
-        thread.start()
-        assert consumes.wait(60)  # earlier events would be lost
-        stack.app.control.enable_events()
-        poll(lambda: "Events of group {task} enabled" in stack.tail("worker", lines=100_000), within=30, every=0.2)
-        yield seen
-        monitor.should_stop = True
-        thread.join(60)
-
-
-def ended_targets(seen):
-    """Return the targets whose messages have all ended. Their number varies, because runs may share a message."""
-    names = {event["uuid"]: event["name"] for event in seen if event["type"] == "task-received"}
-    ended = {event["uuid"] for event in seen if event["type"] in {"task-succeeded", "task-failed"}}
-    return set(names.values()) - {name for message, name in names.items() if message not in ended}
-
-
 def calls(url, closed_url):
     """Return targets and arguments that reveal the secret, and the expected state of each run."""
     arguments = {"method": "POST", "headers": {"X": f"Bearer {SENT}"}, "json": {"deep": [SENT]}}
@@ -176,7 +149,7 @@ def test_planted_secret_appears_in_nothing_that_a_running_stack_shows(
 ):
     texts = {}
     now = {"type": "now"}
-    with events(stack) as received_events:
+    with monitors.events(stack) as received_events:
         tasks = [
             (stack.create(target=target, kwargs=kwargs, schedule=now), state)
             for target, kwargs, state in calls(receiver.url, closed_url)
@@ -189,7 +162,7 @@ def test_planted_secret_appears_in_nothing_that_a_running_stack_shows(
         stack.ended(stack.create(target="debug.echo", kwargs={"password": ARGUMENT}, schedule=now))
         for command in ("active", "conf", "reserved", "report", "stats"):
             texts[f"inspect {command}"] = json.dumps(stack.control(command), default=str)
-        poll(lambda: ended_targets(received_events) >= {run["target"] for run in runs} - {"planted.killed"})
+        poll(lambda: monitors.ended_targets(received_events) >= {run["target"] for run in runs} - {"planted.killed"})
         poll(lambda: sink.posts, within=30)
     assert SECRET in receiver.seen[0][2]
     texts["events"] = json.dumps(received_events, default=str)

@@ -160,12 +160,12 @@ class Stack:
         raise TimeoutError(f"no answer to {command}")
 
     @contextmanager
-    def browser(self):
+    def browser(self, key=KEY):
         """Sign in, and yield a client for the pages."""
         with httpx.Client(base_url=f"http://127.0.0.1:{self.port}", follow_redirects=True, timeout=60) as browser:
             form = browser.get("/sign-in")
             token = form.text.partition('name="csrf_token"')[2].partition('value="')[2].partition('"')[0]
-            browser.post("/sign-in", data={"key": KEY, "csrf_token": token}, headers={"Referer": str(form.url)})
+            browser.post("/sign-in", data={"key": key, "csrf_token": token}, headers={"Referer": str(form.url)})
             yield browser
 
     def create(self, **fields):

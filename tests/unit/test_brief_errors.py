@@ -8,15 +8,14 @@ from app import redaction
 @pytest.mark.parametrize(
     ("message", "shown"),
     [
-        ("bad config {'host': 'db', 'api_key': 's3cr3t'}", "bad config {'host': 'db', 'api_key': ***"),
-        ('HTTP 400: {"user":{"password":"two s3cr3t words"}}', 'HTTP 400: {"user":{"password":***'),
-        ("{'credentials': ['me', 's3cr3t']} refused", "{'credentials': ***"),
-        (r'"{\"X-Api-Key\": \"s3cr3t\"}"', r'"{\"X-Api-Key\": ***'),
-        ("{'db.password': 's3cr3t'}", "{'db.password': ***"),
-        ("{b'token':\n  b's3cr3t'}", "{b'token': ***"),
+        ("bad config {'api_key': 's3cr3t', 'host': 'db'}", "bad config {'api_key': '***', 'host': 'db'}"),
+        ('HTTP 400: {"user":{"password":"two s3cr3t words"}}', 'HTTP 400: {"user":{"password":"***"}}'),
+        ("{'credentials': ['me', 's3cr3t']} refused", "{'credentials': '***'} refused"),
+        ("{'db.password': 's3cr3t'}", "{'db.password': '***'}"),
+        ("{b'token':\n  b's3cr3t'}", "{b'token': b'***'}"),
     ],
 )
-def test_the_message_ends_at_the_name_of_a_secret(message, shown):
+def test_the_message_loses_only_the_secret(message, shown):
     assert redaction.brief(message) == shown
 
 

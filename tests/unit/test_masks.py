@@ -141,7 +141,9 @@ def test_a_name_and_its_value_decide_together():
     assert masks.mask(ordinary) == ordinary
 
 
-@pytest.mark.parametrize("part", [SECRET, "5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278", "c2354d53d2", "qwhzkvbnxmcjdlfpgrtysu"])
+@pytest.mark.parametrize(
+    "part", [SECRET, "5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278", "c2354d53d2", "qwhzkvbnxmcjdlfpgrtysu"]
+)
 def test_a_summary_has_no_random_part_of_a_url(part):
     form = "curl https://example.com/v1beta1/sendDailyReport/<>.php?day=20900102&x=<> >/var/log/a1b2c3d4e5"
     assert masks.without_random_parts(form.replace("<>", part)) == form.replace("<>", "***")

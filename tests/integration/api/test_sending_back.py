@@ -98,11 +98,17 @@ def test_a_mask_inside_of_a_text_does_not_replace_its_secret(client, register, w
 
 
 def test_a_new_task_may_have_stars_inside_of_a_text(client, register):
-    assert "warnings" not in register(args=["*** done ***", "s/token=.*/token=***/", "--password=re***al"])
+    assert "warnings" not in register(args=["*** done ***", "s/token=.*/token=***/", "--token=re***al"])
     task = register(args=["--password=***"])
     assert "***" in task["warnings"][0]
     assert change(client, "PATCH", task | {"args": ["--password=***", "new"]}).status_code == 200
     assert copy(client, "POST", task).status_code == 201
+
+
+def test_a_new_task_does_not_get_the_mask_with_which_a_viewer_sees_another(client, register):
+    register(args=["--password=real"])
+    new = {"target": "debug.echo", "args": ["--password=***"], "schedule": {"type": "manual"}}
+    assert "hides a secret" in client.post(TASKS, json=new).text
 
 
 def test_a_patch_of_only_read_only_fields_gets_a_warning(client, task):

@@ -140,6 +140,8 @@ def test_any_task_of_the_form_returns_equal(punctual, ask, client, send, file, s
     punctual("tasks", "delete", "--label", "owner:pay", "--yes")
     for path in ("calendars/no", "calendars/2027", "limits/on", "limits/007"):
         assert client.delete(f"{API}/{path}").status_code == 204
+    assert "--complete" in punctual("apply", str(file), "--owner", "pay", code=1).stderr
+    file.write_text(file.read_text().replace("https://example.com/***", "https://example.com/hook?a=1"))
     assert sorted(ask("apply", str(file), "--owner", "pay")["created"]) == sorted(names)
     assert everything() == before
 
@@ -209,8 +211,8 @@ def test_secrets_stay_masked_are_named_and_survive_the_adoption(punctual, create
     task = create("sync", kwargs=kwargs)
     notes = punctual("export", "--yaml", "--output", str(file)).stderr
     assert "hunter-two" not in file.read_text() + notes
-    assert file.read_text().startswith("# Masked: kwargs.body, kwargs.headers.Authorization, kwargs.url. ")
-    assert "sync: masked: kwargs.body, kwargs.headers.Authorization" in notes
+    assert file.read_text().startswith("# Masked: kwargs.url, kwargs.body, kwargs.headers.Authorization. ")
+    assert "sync: masked: kwargs.url, kwargs.body, kwargs.headers.Authorization" in notes
     assert "hunter-two" not in apply(None, *ADOPT).output
     with db.transaction() as session:
         assert session.get(Task, UUID(task["id"])).kwargs == kwargs

@@ -1,5 +1,7 @@
 """The dialog that starts a run has the argument fields of the task form."""
 
+import json
+
 import pytest
 from support.browsing import HOSTILE, fail_all, form_values_of
 
@@ -32,6 +34,40 @@ def _targets(client):
 def kwargs_of(client, response):
     assert response.status_code == 303
     return client.get(f"/api/v1{response.headers['Location']}").json["kwargs"]
+
+
+URL = "https://shop.example/a?day=1&token=a-long-secret"
+SCRIPT = "PGPASSWORD=a-long-secret dump day=1 | upload --token a-long-secret-2"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("day", ["day=1", "day=22"])
+@pytest.mark.parametrize(
+    ("target", "stored"),
+    [
+        ("http.request", {"url": URL, "method": "POST", "body": "password=a-long-secret&day=1"}),
+        ("http.request", {"url": URL, "method": "POST", "json": {"db": "pg://a:a-long-secret@db/a?day=1"}}),
+        ("shell.run", {"argv": ["mysqldump", "-pa-long-secret", "day=1"], "env": {"DB_PASS": "a-long-secret"}}),
+        ("shell.run", {"argv": ["dump", "--password", "a-long-secret 'and more", "day=1"]}),
+        ("shell.run", {"argv": ["sh", "-c", SCRIPT]}),
+        ("rebuild", {"shop": URL}),
+    ],
+)
+def test_a_masked_text_can_be_edited_around_its_secret(*, client, browser, send, register, target, stored, day):
+    task = register(target=target, kwargs=stored, schedule=MANUAL)
+    shown = form_values_of(browser.get(f"/tasks/{task['id']}").text)
+    assert "a-long-secret" not in str(shown)
+    typed = json.loads(json.dumps(shown).replace("day=1", day))
+    expected = json.loads(json.dumps(stored).replace("day=1", day))
+    assert kwargs_of(client, send(f"/tasks/{task['id']}/run", **typed)) == expected
+
+
+@pytest.mark.parametrize("url", ["https://other.example/a?token=***", "https://shop.example/a?password=***"])
+def test_a_mask_does_not_take_its_secret_to_another_place(client, browser, send, register, url):
+    task = register(target="http.request", kwargs={"url": URL}, schedule=MANUAL)
+    shown = form_values_of(browser.get(f"/tasks/{task['id']}").text)
+    send(f"/tasks/{task['id']}/run", **shown | {"url": url})
+    assert client.get("/api/v1/runs").json["items"] == []
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,7 @@ def call_line(task: TaskLike) -> str:
         script = scripts.texts_of(argv).get("command")
         if script:
             return masks.mask_text(re.sub(r"^#!.*\n\s*", "", script))
-        return shlex.join(map(str, masks.mask(argv))).replace(f"'{masks.MASK}'", masks.MASK)
+        return shlex.join(map(str, masks.mask(argv)))
     if task.target == UPSTREAM_WAIT and (keys := awaited.keys_of(task.kwargs)):
         return f"wait for {', '.join(keys)}"
     return str(task.target)

@@ -27,7 +27,6 @@ LIST_WIDTH = 80
 """A list with fewer characters is written on one line."""
 
 
-
 def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
     """Yield the lines of the file, and print a note for everything that the user must know before applying it."""
     tasks: dict[str, Json] = {}
