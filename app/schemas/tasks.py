@@ -231,7 +231,7 @@ class TaskSchema(SizedSchema):
         metadata={
             "default": {},
             "description": "Headers of the task's Celery message, such as the name of a tenant: up to 8 KiB of JSON."
-            " Values with the names of secrets are masked, as in arguments.",
+            " Secrets are masked, as in arguments.",
         },
     )
     message_priority = Integer(

@@ -27,7 +27,7 @@ _REFERENCE = re.compile(
 )
 """A name that only refers to a secret, such as `--password-file`."""
 
-_OTHER_KEY = re.compile(r"(?<!cache)(?<!sort)(?<!object)(?<!primary)(?<!partition)(?<!idempotency)[_.]key$", re.I)
+_OTHER_KEY = re.compile(r"(?i)(?<!cache)(?<!sort)(?<!object)(?<!primary)(?<!partition)(?<!idempotency)[_.]key$")
 
 _COUNTED = re.compile(
     r"(?i:(?:ord|ation)?(?:s|[_.-]?(?:count|total|errors|failures|resets|usage|limit))|(?:at)?ed)(?![a-z])"

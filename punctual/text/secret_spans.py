@@ -44,7 +44,7 @@ _HOOK = re.compile(
     r"(?://hooks?\.[\w.-]++/[\w-]++/|discord(?:app)?\.com/api/(?:v\d++/)?webhooks/|api\.telegram\.org/bot)"
     r"(?P<value>[\w:/-]++)"
 )
-_BEFORE_KEY = re.compile(r"(?<![a-z])(?:(?:web)?hook|ping|cron|token|key|secret|trigger|push|heartbeat|nosnch)", re.I)
+_BEFORE_KEY = re.compile(r"(?i)(?<![a-z])(?:(?:web)?hook|ping|cron|token|key|secret|trigger|push|heartbeat|nosnch)")
 """A word after which the random parts of a URL are keys. Elsewhere they are usually IDs, which a reader needs."""
 
 _PRIVATE_KEY = re.compile(

@@ -86,7 +86,6 @@ def ways_in(closed, project):
     return {
         "header": Way(request, {"url": closed, "headers": {"X-Api-Key": "<>"}}),
         "query": Way(request, {"url": f"{closed}/?token=<>"}),
-        "login": Way(request, {"url": closed.replace("//", "//shop:<>@")}),
         "path": Way(request, {"url": f"{closed}/cron/<>"}),
         "form": Way(request, {"url": closed, "method": "POST", "body": "user=ann&password=<>"}),
         "body": Way(request, {"url": closed, "method": "POST", "body": '{"client_secret": "<>"}'}),

@@ -4,7 +4,7 @@ import json
 import re
 import shlex
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -103,7 +103,7 @@ def call_text(task: TaskLike, run: CurrentRun | None = None, *, is_masked: bool 
     arguments = _arguments(task)
     if run and task.target in placeholders.ARGUMENTS:
         arguments = placeholders.fill_hidden(task.target, arguments, run)
-    hide = masks.mask if is_masked else lambda value: value
+    hide: Callable[[Any], Any] = masks.mask if is_masked else lambda value: value
     arguments = hide(arguments)
     try:
         if task.target == REQUEST:

@@ -47,7 +47,7 @@ FIELD_HELP = {
         "starts however late it is.",
     "message_headers":
         "Headers of the task's Celery message, such as the name of a tenant: up to 8 KiB of JSON."
-        " Values with the names of secrets are masked, as in arguments.",
+        " Secrets are masked, as in arguments.",
     "message_priority":
         "For a task of another Celery app: the `priority` that you would give to `apply_async`. "
         "On Redis 0 is the highest, on RabbitMQ the lowest. Without it, the task's `priority` "
