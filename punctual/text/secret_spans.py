@@ -22,7 +22,7 @@ _NAME_CHARACTERS = f"{ascii_letters}{digits}_.-"
 
 _SCHEMES = r"(?i:(?:Bearer|Basic|Token|Digest|ApiKey|Bot)\s++)"
 _HARMLESS = re.compile(
-    rf"""(?:\\?"'?)?{_SCHEMES}?(?:\$[{{(]|\$(?:[A-Z_][A-Z\d_]*+|[a-z_]++)(?![\w!#%*+@^])|`|(?:file|env|fd):)"""
+    rf"""(?:\\?"'?)?{_SCHEMES}?(?:\$[{{(]|\$(?:[A-Z_][A-Z\d_]*+|[a-z_]++|\d)(?![\w!#%*+@^])|`|(?:file|env|fd):)"""
     rf"""|["']?{_SCHEMES}?(?:\*\*\*|\{{\{{[\w:. -]++\}}\}})"""
     r"|[a-z_.]{3,}+[(\[]|(?:self|settings|config|args)\."
     r"""|["']?(?:\*++…?|…|stdin|yes|no|on|off|(?i:true|false|none|null)|\S+\.(?:pem|key|json|txt)|)["',.)}\]]*+$"""
