@@ -1,18 +1,38 @@
 """Who may receive the secrets that tasks can use, and which secrets are masked in which texts."""
 
 from collections.abc import Collection, Mapping, Sequence
-from functools import cache
+from functools import cached_property
 
 from app import settings
-from app.secret_search import Search
+from app.secret_search import Search, parts
 from app.settings import own_secrets
 from app.settings.own_secrets import Secret
 
 SHELL = "shell"
 """The receiver of secrets that programs of `shell.run` may read."""
 
-_searches: dict[int, tuple[settings.Settings, Search]] = {}
-"""The result of `of_all` by the id of its settings. They are kept, so that no other object gets this id."""
+
+class Searches:
+    """The search for each kind of text. Most processes need only the first."""
+
+    def __init__(self, in_results: set[Secret], own: set[Secret]) -> None:
+        self.in_results = in_results
+        self.output = Search(in_results | own, finds_pieces=True)
+        """For output, errors and logs."""
+
+    @cached_property
+    def data(self) -> Search:
+        """For results and responses. Pieces and Punctual's other secrets stay, because programs consume the data."""
+        return Search(self.in_results, finds_pieces=False)
+
+    @cached_property
+    def excerpts(self) -> Search:
+        """For the output of a command in its result."""
+        return Search(self.in_results, finds_pieces=True)
+
+
+_searches: dict[int, tuple[settings.Settings, Searches]] = {}
+"""The result of `searches` by the id of its settings. They are kept, so that no other object gets this id."""
 
 
 class SecretRefused(ValueError):
@@ -82,49 +102,29 @@ def reveal(name: str, receiver: str) -> str:
 
 
 def mask(text: str, length: int | None = None) -> str:
-    """Mask all secrets in output, an error or a log line.
+    """Mask all secrets and their pieces in output, an error or a log line.
 
     `length` truncates the text. A secret that this would cut in two is masked too.
     """
-    return of_all().mask(text, end=length)
+    return searches().output.mask(text, length)
 
 
 def mask_result(text: str, length: int | None = None) -> str:
-    """Mask only the secrets of tasks. Punctual's own stay in results and responses, because programs consume these."""
-    if not settings.load().PUNCTUAL_SECRET_NAME:
-        return text[:length]
-    return of_tasks().mask(text, end=length)
+    """Mask the secrets of tasks and the API keys in a result or a response."""
+    return searches().data.mask(text, length)
 
 
-def max_length() -> int:
-    """Return the most characters that a secret can have in a text, with all escapes."""
-    return of_all().max_length
-
-
-def safe_end(text: str) -> int:
-    """Return how much of an unfinished text can be masked now. The rest may contain the beginning of a secret."""
-    return of_all().safe_end(text)
-
-
-def of_tasks() -> Search:
-    """Return the search for the secrets that tasks can use."""
-    return _search_for(*(value.get_secret_value() for value in settings.load().PUNCTUAL_SECRET_NAME.values()))
-
-
-@cache
-def _search_for(*values: str) -> Search:
-    return Search(map(Secret, values))
-
-
-def of_all() -> Search:
-    """Return the search for the secrets of tasks and Punctual's own."""
+def searches() -> Searches:
     known = _searches.get(id(settings.load()))
     return known[1] if known else read_all()
 
 
-def read_all() -> Search:
+def read_all() -> Searches:
     """Read the secrets again, because the environment has changed."""
-    config = settings.load()
-    search = Search(of_tasks().plain | own_secrets.find(config, settings.start_environment()))
-    _searches[id(config)] = config, search
-    return search
+    config, environ = settings.load(), settings.start_environment()
+    in_results = own_secrets.api_keys(config, environ)
+    for value in config.PUNCTUAL_SECRET_NAME.values():
+        in_results.update(parts.find(value.get_secret_value()))
+    found = Searches(in_results, own_secrets.find(config, environ))
+    _searches[id(config)] = config, found
+    return found

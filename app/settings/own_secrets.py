@@ -36,7 +36,7 @@ _LOGINS = (re.compile(r"://([^:/]*):([^/?#]*)@"), re.compile(r"^[^/]*://([^:/]*)
 _PASSWORD_OPTION = re.compile(r"[?&](\w*pass(?:word)?=)([^&]+)")
 _SIGNING_KEY = re.compile(r"whsec_([^\s,=]+)=*")
 
-_ORDINARY = re.compile(r".{0,7}|[a-z_.-]{,11}|[A-Z]?[a-z]{,15}|[A-Z]{,15}|\d{,15}")
+ORDINARY = re.compile(r".{0,7}|[a-z_.-]{,11}|[A-Z]?[a-z]{,15}|[A-Z]{,15}|\d{,15}")
 """A short text, a word or a number. Masking it everywhere would hide ordinary text, and so reveal it too."""
 _TOKEN = re.compile(r"(?=.+[A-Z0-9]).{12,}|.{24,}")
 _HOST = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)+")
@@ -50,6 +50,8 @@ class Secret(NamedTuple):
     after: str = ""
     is_whole: bool = False
     """Whether it must not be the beginning of a longer word or path."""
+    is_compound: bool = False
+    """Whether it has ordinary parts too. Then only its secret parts are searched in pieces."""
 
 
 def find(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
@@ -64,7 +66,7 @@ def find(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
             values += _read(environ, *[each for each in variables.variables_of(name, environ) if "PUNCTUAL_" in each])
     values += _read(environ, *CLIENT_SECRETS)
     values += _read(os.environ, *CLIENT_SECRETS)  # a project may have loaded them from its `.env`
-    if not any(_passwords(config.DATABASE_URL.get_secret_value())):
+    if not any(passwords(config.DATABASE_URL.get_secret_value())):
         values += _read(environ, "PGPASSWORD")
     found: set[Secret] = set()
     for value in values:
@@ -72,8 +74,15 @@ def find(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
     for logins in _read(environ, FLOWER_LOGINS, variables.DEFAULT_PREFIX + FLOWER_LOGINS):
         for login in logins.split(","):
             user, _, password = login.strip().partition(":")
-            found.update(_of_password(Secret(password, before=f"{user}:", is_whole=True), public=user))
+            found.update(of_password(Secret(password, before=f"{user}:", is_whole=True), public=user))
     return found
+
+
+def api_keys(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
+    """Return the keys of Punctual's API that a job can read. They would give a viewer of its result more rights."""
+    values = _texts((config.PUNCTUAL_ADMIN_KEY, config.PUNCTUAL_ADMIN_KEY_FALLBACK))
+    values += _read(environ, "PUNCTUAL_KEY") + _read(os.environ, "PUNCTUAL_KEY")
+    return {secret for value in values for secret in _of_value(value)}
 
 
 def _texts(value: object) -> list[str]:
@@ -94,18 +103,19 @@ def _read(environ: Mapping[str, str], *names: str) -> list[str]:
 
 def _of_value(value: str) -> Iterator[Secret]:
     if not _URL.match(value):
-        if not _ORDINARY.fullmatch(value):
+        if not ORDINARY.fullmatch(value):
             yield Secret(value)
         for key in _SIGNING_KEY.finditer(value):
             yield from (Secret(key[0]), Secret(key[1]))
         return
     for url in _URL_SEPARATOR.split(value):
-        yield from _passwords(url)
+        yield from passwords(url)
         if not url.startswith(SERVER_SCHEMES):
             yield from _tokens(url)
 
 
-def _passwords(url: str) -> Iterator[Secret]:
+def passwords(url: str) -> Iterator[Secret]:
+    """Yield the passwords in a URL, also decoded."""
     places = {}
     for pattern in _LOGINS:
         if login := pattern.search(url):
@@ -115,14 +125,14 @@ def _passwords(url: str) -> Iterator[Secret]:
     for (start, end), password in places.items():
         for decode in (str, unquote, unquote_plus):
             decoded = password._replace(text=decode(password.text), before=decode(password.before))
-            yield from _of_password(decoded, public=url[:start] + url[end:])
+            yield from of_password(decoded, public=url[:start] + url[end:])
 
 
-def _of_password(in_place: Secret, public: str) -> Iterator[Secret]:
+def of_password(in_place: Secret, public: str) -> Iterator[Secret]:
     """Yield a password by itself. Yield it in its place if it is ordinary, or names the user or database."""
     if not in_place.text:
         return
-    if _ORDINARY.fullmatch(in_place.text) or in_place.text in re.split(r"[/:@?&,]", public):
+    if ORDINARY.fullmatch(in_place.text) or in_place.text in re.split(r"[/:@?&,]", public):
         yield in_place
     else:
         yield Secret(in_place.text)
@@ -132,7 +142,7 @@ def _tokens(url: str) -> Iterator[Secret]:
     """Yield the URL of a channel or webhook, and its random parts, because errors often quote only the path."""
     if _ORIGIN.fullmatch(url):  # a proxy, or a server that tasks may call too
         return
-    yield Secret(url, is_whole=True)
+    yield Secret(url, is_whole=True, is_compound=True)
     origin = _ORIGIN.match(url)
     rest = url[origin.end() :] if origin else url.partition("://")[2]  # Apprise may have a token in place of the host
     for part in re.split(r"[/:@?&=,#]", rest):

@@ -1,8 +1,10 @@
 """The CPU time of a worker for bursts of 1,000 functions, beside a worker of the previous release.
 
 Both workers get their bursts at the same time, each in its own queue, because a machine's speed varies.
+BENCH_COMMIT names another commit to compare with.
 """
 
+import os
 import shutil
 import tempfile
 from datetime import timedelta
@@ -11,22 +13,27 @@ from pathlib import Path
 import psutil
 
 from app import clock
-from bench import environment, load, scale, usage
+from bench import environment, load, masking, scale, usage
 from bench.figures import PREVIOUS, PUNCTUAL, Figure
 from drill import previous_release
 
 RUNS = scale.count(1_000)
 BURSTS = scale.pick(4, tiny=1)
-STATES = {"bench.empty": "succeeded", "bench.logging": "succeeded", "bench.failing": "failed"}
+STATES = dict.fromkeys(("bench.empty", "bench.logging", "bench.returning"), "succeeded") | {"bench.failing": "failed"}
 QUEUES = {PUNCTUAL: "current", PREVIOUS: "previous"}
 
 
-def measure():
+def with_secrets():
+    values = {f"PUNCTUAL_SECRET_{name}": masking.SECRETS[name] for name in masking.USUAL}
+    return measure(values | {"PUNCTUAL_SECRETS": ",".join(f"{name}@shell" for name in masking.USUAL)})
+
+
+def measure(settings=None):
     with tempfile.TemporaryDirectory() as folder:
         shutil.copy(Path(__file__).with_name("small_jobs.py"), folder)
-        code = previous_release.extract(Path(folder, "code"), previous_release.previous())
+        code = previous_release.extract(Path(folder, "code"), os.environ.get("BENCH_COMMIT"))
         old_worker = load.WORKER.replace("celery ", f"celery --workdir {code} ", 1)
-        env = {"PUNCTUAL_TASK_MODULES": "small_jobs", "PYTHONPATH": folder}
+        env = {"PUNCTUAL_TASK_MODULES": "small_jobs", "PYTHONPATH": folder} | (settings or {})
         old_env = env | {"PYTHONPATH": f"{code}:{folder}", "PYTHONSAFEPATH": "1"}
         with (
             load.running(worker=f"{load.WORKER} --queues=current", env=env),

@@ -16,6 +16,11 @@ def log():
     logging.getLogger("shop").info("logged")
 
 
+@shared_task(name="bench.returning")
+def result():
+    return {"orders": 12, "file": "/srv/exports/orders.csv"}
+
+
 @shared_task(name="bench.failing")
 def fail():
     raise ValueError("failed")

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+from itertools import groupby
 
 import pytest
 
@@ -28,7 +29,7 @@ def pass_on(chunks):
         held = backlog.Backlog()
         for sink, data in chunks:
             held.add(sink, data)
-        held.flush()
+        await held.finish()
 
     asyncio.run(feed())
 
@@ -36,9 +37,33 @@ def pass_on(chunks):
 def test_a_quiet_stream_keeps_its_lines_and_their_place_beside_a_loud_one(monkeypatch):
     monkeypatch.setattr(backlog, "INTERVAL", 600)
     events, noise = [], bytes(64 * 1024)
+    monkeypatch.setattr(backlog, "STEP", len(noise))
     loud, quiet = Recorder(events), Recorder(events)
     pass_on([*[(loud, noise)] * 500, (quiet, b"warning"), *[(loud, noise)] * 500, (quiet, b"error")])
     assert events == [*[noise] * 4, b"warning", 994 * len(noise), noise, noise, b"error"]
+
+
+def test_other_programs_get_a_turn_while_a_loud_one_is_processed(monkeypatch):
+    monkeypatch.setattr(backlog, "TURN", -1)
+    events = []
+
+    async def neighbour():
+        while True:
+            events.append("turn")
+            await asyncio.sleep(0)
+
+    async def feed():
+        other, held, loud = asyncio.create_task(neighbour()), backlog.Backlog(), Recorder(events)
+        for _ in range(100):
+            held.add(loud, bytes(64 * 1024))
+        await held.finish()
+        other.cancel()
+
+    asyncio.run(feed())
+    assert (
+        max(len(list(steps)) for is_turn, steps in groupby(events, lambda event: event == "turn") if not is_turn) <= 3
+    )
+    assert max(len(event) for event in events if isinstance(event, bytes)) == backlog.STEP
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ LOCAL = {
 }
 """Values of the local variables from which some expressions are made."""
 
-EXEMPT_MODULES = {"web/ui/filters.py", "app/secret_search.py"}
+EXEMPT_MODULES = {"web/ui/filters.py", "app/secret_search/escapes.py"}
 """Modules whose regular expressions only search files of the product, or consist of plain text."""
 
 SMALL, LARGE, HUGE = 3 * 1024, 12 * 1024, 48 * 1024

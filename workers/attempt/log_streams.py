@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from app import secrets
-from app.secret_search import MaskedStream
+from app.secret_search.stream import MaskedStream
 
 
 class MaskedWriter(threading.local):
@@ -14,7 +14,7 @@ class MaskedWriter(threading.local):
 
     def __init__(self, write: Callable[[str], int]) -> None:
         self.own_write = write
-        self.stream = MaskedStream(secrets.of_all())
+        self.stream = MaskedStream(secrets.searches().output)
 
     def write(self, text: str) -> int:
         if not isinstance(text, str):  # click tries bytes to detect a binary file

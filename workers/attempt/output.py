@@ -20,7 +20,7 @@ from app import db, errors, secrets
 from app.messages import RunReference
 from app.runs import output
 from app.runs.output import Part
-from app.secret_search import MaskedStream
+from app.secret_search.stream import MaskedStream
 from app.telemetry import logs
 from punctual.execution import log_copy, log_handlers
 from punctual.execution.output import MAX_LINE_LENGTH, NOTE, REMARK, Parts, ProcessMemory, clean, last_state
@@ -72,7 +72,7 @@ class Output:
         self.unfinished: dict[tuple[str, int], tuple[float, str]] = {}
         """The beginnings of lines by stream and thread, each with the time of its first character."""
         self.masked: dict[tuple[str, int], MaskedStream] = {}
-        """The ends of partly stored lines that could begin a secret, by stream and thread."""
+        """The ends of the stored text that a secret could continue, by stream and thread."""
         self.has_ended = False
         self.has_left_out_lines = False
 
@@ -127,8 +127,9 @@ class Output:
                 del self.unfinished[key]
                 self._add(key, text, is_last=not min_age)
         if not min_age:
-            for key in tuple(self.masked):
-                self._add(key, "", is_last=True)
+            for key, masked in tuple(self.masked.items()):
+                if masked.held:
+                    self._add(key, "", is_last=True)
         for part in self.parts.take() if self.parts else ():
             _unsaved[self.reference.run, self.reference.attempt, part[0]] = Part(self.reference, *part)
 
@@ -141,9 +142,9 @@ class Output:
             _running.discard(self)
 
     def _add(self, key: tuple[str, int], text: str, *, is_last: bool = False) -> None:
-        masked = self.masked.pop(key, None) or MaskedStream(secrets.of_all())
+        masked = self.masked.pop(key, None) or MaskedStream(secrets.searches().output)
         stream, text = key[0], masked.add(clean(text), is_last=is_last)
-        if masked.rest:
+        if not is_last:
             self.masked[key] = masked
         if not text:
             return

@@ -6,19 +6,28 @@ the program down, and delay the other commands of its process.
 
 import asyncio
 import itertools
+import math
 import time
 from collections import defaultdict, deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple, Protocol
 
 INTERVAL = 1.0
 """Seconds for which output is held back."""
 
 ALLOWANCE = 256 * 1024
-"""Bytes that are processed at once in each interval."""
+"""Bytes that are processed without delay in each interval."""
 
 KEPT = 128 * 1024
 """Bytes of a stream that are kept of its start, and of its end in each interval. That is more than is stored."""
+
+STEP = 4 * 1024
+"""Bytes that are processed without a break. A call's output may change its stream every three bytes."""
+
+TURN = 0.002
+"""Seconds after which the other programs of the event loop get their turn."""
 
 
 class Sink(Protocol):
@@ -47,7 +56,7 @@ class _Held:
 
 
 class Backlog:
-    """The output of one program. Its streams keep their order. Call `flush` at the end."""
+    """The output of one program. Its streams keep their order. Call `finish` at the end."""
 
     def __init__(self, margin: int = 0) -> None:
         """`margin` is the number of bytes after a gap that a sink may drop."""
@@ -55,6 +64,8 @@ class Backlog:
         self.numbers = itertools.count()
         self.received: dict[Sink, int] = defaultdict(int)
         self.held: dict[Sink, _Held] = defaultdict(_Held)
+        self.ready: deque[Callable[[], None]] = deque()
+        """The calls of the sinks that wait for their turn."""
         self.allowance = 0
         self.renew_at = 0.0
         self.timer: asyncio.TimerHandle | None = None
@@ -62,14 +73,17 @@ class Backlog:
     def add(self, sink: Sink, data: bytes) -> None:
         is_start = self.received[sink] < KEPT
         self.received[sink] += len(data)
-        if self.timer is None and time.monotonic() > self.renew_at:
+        if self.timer is None and not self.ready and time.monotonic() > self.renew_at:
             self.allowance, self.renew_at = ALLOWANCE, time.monotonic() + INTERVAL
         if self.allowance > 0:
             self.allowance -= len(data)
-            sink.add(data)
+            is_waiting = bool(self.ready)
+            self._queue(sink, data)
+            if not is_waiting:
+                self._take_turn()
             return
         if self.timer is None:
-            self.timer = asyncio.get_running_loop().call_later(INTERVAL, self.flush)
+            self.timer = asyncio.get_running_loop().call_later(INTERVAL, self._end_interval)
         held, chunk = self.held[sink], _Chunk(next(self.numbers), sink, data)
         if is_start:
             held.start.append(chunk)
@@ -81,8 +95,25 @@ class Backlog:
             held.end_size -= size
             held.skipped += size
 
-    def flush(self) -> None:
-        """Process the held output."""
+    async def finish(self) -> None:
+        """Process the remaining output."""
+        self._release()
+        try:
+            while self.ready:
+                self._process(TURN)
+                await asyncio.sleep(0)
+        finally:
+            self._process(math.inf)
+
+    def _end_interval(self) -> None:
+        if self.ready:  # the program writes faster than its output is processed
+            self.timer = asyncio.get_running_loop().call_later(INTERVAL, self._end_interval)
+            return
+        self._release()
+        self._take_turn()
+
+    def _release(self) -> None:
+        """Move the held output to `ready`."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -90,5 +121,21 @@ class Backlog:
         gaps = {held.end[0].number: held.skipped for held in streams if held.skipped}
         for chunk in sorted(chunk for held in streams for chunk in (*held.start, *held.end)):
             if chunk.number in gaps:
-                chunk.sink.skip(gaps[chunk.number])
-            chunk.sink.add(chunk.data)
+                self.ready.append(partial(chunk.sink.skip, gaps[chunk.number]))
+            self._queue(chunk.sink, chunk.data)
+
+    def _queue(self, sink: Sink, data: bytes) -> None:
+        for start in range(0, len(data) or 1, STEP):  # an empty chunk ends the stream
+            self.ready.append(partial(sink.add, data[start : start + STEP]))
+
+    def _take_turn(self) -> None:
+        self._process(TURN)
+        if self.ready:
+            asyncio.get_running_loop().call_soon(self._take_turn)
+
+    def _process(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
+        while self.ready:
+            self.ready.popleft()()
+            if time.monotonic() > end:
+                return

@@ -1,6 +1,8 @@
 """The start and the end of a stream of a program, for the result of `shell.run`."""
 
+import io
 import json
+from collections.abc import Callable
 
 from app import secrets
 from punctual.execution import results
@@ -13,24 +15,28 @@ MAX_JSON = 24 * 1024
 
 
 class Excerpt:
-    """Collects a text of any length. The secrets of tasks are masked first, because a cut could leave half of one."""
+    """Collects a text of any length. Secrets are masked first, because a cut could leave half of one."""
 
     def __init__(self) -> None:
-        self._unmasked = self._head = self._tail = ""
+        self._search = secrets.searches().excerpts
+        self._unmasked = io.StringIO()
+        self._head = self._tail = ""
         self._size = 0
 
     def add(self, text: str) -> None:
-        self._unmasked += text
-        self._keep(secrets.of_tasks().safe_end(self._unmasked))
+        self._unmasked.write(text)
+        # each search reads the unsafe end again, and a program may send one short line at a time
+        if self._unmasked.tell() > KEPT + 4 * self._search.max_length:
+            self._unmasked.write(self._keep(self._search.safe_end))
 
     def skip(self, size: int) -> None:
         """Leave out so many bytes, and the text before them that may hold the beginning of a secret."""
-        self._size += size + len(self._unmasked.encode())
-        self._unmasked = ""
+        rest = self._keep(self._search.safe_end)
+        self._size += size + len(rest.encode())
 
     def finish(self) -> tuple[str, bool]:
         """Return the excerpt, and whether a part of the text is left out."""
-        self._keep(len(self._unmasked))
+        self._keep(len)
         text = self._head + self._tail
         if len(text.encode()) == self._size and len(json.dumps(text)) <= MAX_JSON:
             return text, False
@@ -39,9 +45,13 @@ class Excerpt:
         last = results.start(text[half:][::-1], MAX_JSON // 2)[::-1]
         return f"{first}\n… {self._size - len((first + last).encode())} bytes left out …\n{last}", True
 
-    def _keep(self, length: int) -> None:
-        text, self._unmasked = secrets.mask_result(self._unmasked[:length]), self._unmasked[length:]
+    def _keep(self, find_end: Callable[[str], int]) -> str:
+        """Mask and keep the new text up to an end. Return the rest."""
+        unmasked, self._unmasked = self._unmasked.getvalue(), io.StringIO()
+        end = find_end(unmasked)
+        text = self._search.mask(unmasked[:end])
         self._size += len(text.encode())
         room = KEPT - len(self._head)
         self._head += text[:room]
         self._tail = (self._tail + text[room:])[-KEPT:]
+        return unmasked[end:]

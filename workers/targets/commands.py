@@ -59,11 +59,12 @@ class Stream:
         text = self.decoder.decode(chunk, final=not chunk)
         if self.after_gap is not None:
             self.after_gap += text
-            needed = 2 * secrets.max_length()
+            search = secrets.searches().output
+            needed = 2 * search.max_length
             if chunk and len(self.after_gap) < needed:
                 return
             # after any secret that the gap has cut in two, and not inside the next one
-            cut = secrets.safe_end(self.after_gap[:needed]) if len(self.after_gap) >= needed else needed
+            cut = search.safe_end(self.after_gap[:needed]) if len(self.after_gap) >= needed else needed
             dropped, text, self.after_gap = self.after_gap[:cut], self.after_gap[cut:], None
             self._leave_out(len(dropped.encode()))
         self.write(text)
@@ -93,7 +94,7 @@ async def execute(
     argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream, *, keep_daemons: bool = False
 ) -> Ending:
     """Run a program. Raise OSError if it cannot start."""
-    backlog, waits = Backlog(margin=2 * secrets.max_length()), []
+    backlog, waits = Backlog(margin=2 * secrets.searches().output.max_length), []
     readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
     deadline = run_context.deadline.get() - TIMEOUT_MARGIN
 
@@ -111,7 +112,7 @@ async def execute(
         exc.__notes__ = waits
         raise
     finally:
-        backlog.flush()
+        await backlog.finish()
     if end.killed:
         run_output.warn(f"Punctual killed {', '.join(end.killed)}, which the program had left running.")
     if end.code == 0 and end.is_signalled:
