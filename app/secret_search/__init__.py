@@ -20,6 +20,9 @@ MIN_LINE_LENGTH = settings.TASK_SECRET_LENGTH[0]
 MIN_SKELETON = 40
 """Letters and digits that identify a secret without its punctuation."""
 
+MAX_UNINDEXED = 64
+"""Number of expressions up to which a search for each is faster than making a skeleton."""
+
 HEAD_LENGTH = 4
 """Characters of a secret that a text rarely ends with by chance."""
 
@@ -40,11 +43,13 @@ class Search:
 
     def __init__(self, secrets: Iterable[Secret], *, finds_pieces: bool) -> None:
         self.plain = set(secrets)
-        forms = {form for secret in self.plain for form in _forms(secret)}
+        forms = {form for secret in self.plain for form in _forms(secret, may_wrap=finds_pieces)}
         self.required = {form: _required_text(form) for form in forms if isinstance(form, Secret)}
         """The forms that have an expression, each with its longest part that no escape changes."""
         long = {form: form.skeleton for form in forms if isinstance(form, _Long)}
-        self.index = skeletons.Index(long | {form: text.encode() for form, text in self.required.items()})
+        self.uses_skeletons = finds_pieces or bool(long) or len(forms) > MAX_UNINDEXED
+        short = {form: text.encode() if self.uses_skeletons else b"" for form, text in self.required.items()}
+        self.index = skeletons.Index(long | short)
         self.pieces = skeletons.Pieces(_random_skeletons(self.plain) if finds_pieces else ())
         self.heads = {skeleton[:length] for skeleton in long.values() for length in range(HEAD_LENGTH, GRAM)}
         texts = set(map(_whole, self.required))
@@ -59,9 +64,7 @@ class Search:
 
     def mask(self, text: str, length: int | None = None) -> str:
         """Return a text with masks. `length` truncates it. A secret that this cuts in two is masked too."""
-        if not self.plain:
-            return text[:length]
-        spans = self.find(text, skeletons.of(text))
+        spans = self.find(text, skeletons.of(text) if self.uses_skeletons else b"")
         return replace(text, spans, 0, len(text) if length is None else length) if spans else text[:length]
 
     def safe_end(self, text: str) -> int:
@@ -88,6 +91,13 @@ class Search:
         if found:
             spans += _places(text, found)
         return sorted(spans)
+
+    def is_harmless(self, text: str, skeleton: bytes) -> bool:
+        """Return whether whole lines certainly neither contain nor begin a secret. It is the fast path of streams."""
+        for form in self.index.select(skeleton):
+            if not isinstance(form, Secret) or self.required[form] in text:
+                return False
+        return not self.pieces.may_contain(skeleton) and not self.pieces.open_length(skeleton)
 
     def open_end(self, text: str, skeleton: bytes) -> int:
         """Return the position from which the end of a text could begin a whole secret, or else its length."""
@@ -160,13 +170,16 @@ def _required_text(form: Secret) -> str:
     return str(max(_RUN.findall(_whole(form)), key=len, default=""))
 
 
-def _forms(secret: Secret) -> Iterator[Secret | _Long]:
+def _forms(secret: Secret, *, may_wrap: bool) -> Iterator[Secret | _Long]:
     """Yield the forms of a secret. Its lines count as secrets, because outputs are stored line by line."""
     if secret.before:
         yield secret
         return
     lines = {line for line in (secret.text, *secret.text.splitlines()) if len(line) >= MIN_LINE_LENGTH}
-    lines -= randomness.public_lines(secret.text)
+    public = randomness.public_lines(secret.text)
+    lines -= public
+    # only as a line, because a public key has the same characters within its lines
+    yield from (Secret(line, after="\n") for line in public if not randomness.SHARED_LINE.match(line))
     # many servers read the bytes of a header like this
     lines |= {line.encode(errors="replace").decode("latin-1") for line in lines}
     for line in lines:
@@ -177,10 +190,10 @@ def _forms(secret: Secret) -> Iterator[Secret | _Long]:
         else:
             yield Secret(line, is_whole=secret.is_whole)
         for encoded in escapes.in_base64(line.encode(errors="replace")):
-            if len(skeletons.of(encoded)) < GRAM:
-                yield from (Secret(encoded), Secret(encoded.replace("+", "-").replace("/", "_")))
-            else:
+            if (may_wrap or is_long) and len(skeletons.of(encoded)) >= GRAM:
                 yield from map(_long, escapes.spellings(encoded))
+            else:
+                yield from (Secret(encoded), Secret(encoded.replace("+", "-").replace("/", "_")))
 
 
 def _long(text: str) -> _Long:

@@ -11,8 +11,10 @@ MIN_LENGTH = 16
 """Characters from which a random text is searched in pieces."""
 
 PEM = re.compile(r"-----BEGIN [A-Z0-9 ]{1,40}-----((?>(?:[^-]|-(?!----))*))-----END [A-Z0-9 ]{1,40}-----")
+SHARED_LINE = re.compile(r"-----|b3BlbnNzaC1rZXktdjE")
+"""The start of a line that all keys of a kind have."""
+
 _PUBLIC_BLOCK = re.compile(r"-----BEGIN [A-Z0-9 ]{0,20}(?:PUBLIC|CERTIFICATE)")
-_ARMOR = re.compile(r"-----[A-Z0-9 ]{1,50}-----")
 _PRIVATE_NUMBERS = ("d", "p", "q", "dmp1", "dmq1", "iqmp", "private_value", "x")
 _KEY_START = re.compile(r"\A\s*+(?:MII|b3BlbnNzaC1rZXktdjE).{0,70}")
 """The first line of an RSA or OpenSSH key. That of a key on an elliptic curve contains the secret."""
@@ -51,7 +53,7 @@ def public_lines(secret: str) -> set[str]:
         private = skeletons.Pieces(map(skeletons.of, _private_parts(block[0], block[1])))
         for line in block[0].splitlines():
             skeleton = skeletons.of(line)
-            if _ARMOR.fullmatch(line) or (len(skeleton) >= MIN_LENGTH and not any(private.find(skeleton))):
+            if line.startswith("-----") or (len(skeleton) >= MIN_LENGTH and not any(private.find(skeleton))):
                 lines.add(line)
     return lines - {secret}
 

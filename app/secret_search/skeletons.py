@@ -7,7 +7,7 @@ import re
 import string
 import struct
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Generic, TypeVar
 
 GRAM = 8
@@ -18,9 +18,6 @@ MIN_PIECE = 11
 
 ANCHOR = 7
 """Characters that contain a sample of four, wherever they begin."""
-
-MAX_UNINDEXED = 12
-"""Number of texts up to which a search for each is faster than sampling."""
 
 Span = tuple[int, int]
 T = TypeVar("T")
@@ -71,14 +68,14 @@ class Index(Generic[T]):
         self.unindexed: list[T] = []
         self.by_sample: dict[int, list[T]] = defaultdict(list)
         for item, required in items.items():
-            if len(required) < ANCHOR or len(items) <= MAX_UNINDEXED:
+            if len(required) < ANCHOR:
                 self.unindexed.append(item)
                 continue
             for offset in range(4):
                 self.by_sample[_samples(required[offset:ANCHOR])[0]].append(item)
         self.samples = frozenset(self.by_sample)
 
-    def select(self, skeleton: bytes) -> Iterable[T]:
+    def select(self, skeleton: bytes) -> Collection[T]:
         if not self.samples or not (found := self.samples.intersection(_samples(skeleton))):
             return self.unindexed
         return {item for sample in found for item in self.by_sample[sample]}.union(self.unindexed)
@@ -93,11 +90,14 @@ class Pieces:
             for offset in range(GRAM):
                 self.grams.update(_grams(skeleton, offset))
 
+    def may_contain(self, skeleton: bytes) -> bool:
+        if len(skeleton) < MIN_PIECE or not self.grams:
+            return False
+        return not (self.grams.isdisjoint(_grams(skeleton, 0)) and self.grams.isdisjoint(_grams(skeleton, 4)))
+
     def find(self, skeleton: bytes) -> Iterator[Span]:
         """Yield the pieces in a skeleton. Adjacent ones count together, as in the shortened text `abc...xyz`."""
-        if len(skeleton) < MIN_PIECE or not self.grams:
-            return
-        if self.grams.isdisjoint(_grams(skeleton, 0)) and self.grams.isdisjoint(_grams(skeleton, 4)):
+        if not self.may_contain(skeleton):
             return
         is_known = bytearray(len(skeleton) - GRAM + 1)
         for offset in range(GRAM):

@@ -27,6 +27,10 @@ class MaskedStream:
         """Return the text that can be shown now."""
         text, shown = self.rest + text, self.shown
         skeleton = skeletons.of(text)
+        if text.endswith("\n") and self.search.is_harmless(text, skeleton):
+            self.rest, self.ends_with_mask = text[-CONTEXT:], False
+            self.shown = len(self.rest)
+            return text[shown:]
         spans = self.search.find(text, skeleton)
         start = end = len(text)
         if not is_last:

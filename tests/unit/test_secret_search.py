@@ -59,6 +59,7 @@ ACCOUNT = {
     "client_id": "108412345678901234567",
     "token_uri": "https://oauth2.googleapis.com/token",
 }
+DJANGO = "gd)=$2#3je(u@+h!4ka@f#qhhncl(^zc1)+j5*eu7k2w9x0v3m"
 HOST = "shop-1.c9akciq32xyz7fkq.eu-west-1.rds.example.com"
 ORDINARY = f"{HOST} reporting_user_1 shop_production_2090 require Bearer true 5432 x-oauth-basic"
 
@@ -139,8 +140,7 @@ def test_an_escaped_secret_is_masked_in_data(length, encode):
 
 @pytest.mark.parametrize(
     "secret",
-    [token(32, "0123456789abcdef"), f"sk-live-{token(100)}", token(88, ALPHANUMERIC + "+/"), token(8192), KEY]
-    + ["gd)=$2#3je(u@+h!4ka@f#qhhncl(^zc1)+j5*eu7k2w9x0v3m"],
+    [token(32, "0123456789abcdef"), f"sk-live-{token(100)}", token(88, ALPHANUMERIC + "+/"), token(8192), KEY, DJANGO],
     ids=len,
 )
 @pytest.mark.parametrize(
@@ -206,6 +206,12 @@ def test_a_private_key_hides_neither_its_public_key_nor_another_key(generate, fo
         pem(generate(), form),
     ):
         assert mask(text) == text
+
+
+def test_the_lines_of_a_shortened_key_are_masked():
+    key = pem(rsa.generate_private_key(65537, 2048))
+    first, *lines = key.splitlines(keepends=True)[:12]
+    assert search(key).mask(first + "".join(lines)).replace("***", "").strip() == first.strip()
 
 
 def test_the_first_line_of_a_short_key_is_secret():

@@ -188,10 +188,10 @@ def clean_error(error: dict[str, Any]) -> dict[str, Any]:
 
     HTTP libraries write the whole URL into their errors, and everybody who may read runs can see these.
     """
-    error = clean_value(error)
+    error = {_storable(name): value for name, value in error.items()}
     for name, value in error.items():
-        if isinstance(value, str):  # not the response of an HTTP call, which counts as a result
-            error[name] = secrets.mask(value)
+        # the response of an HTTP call counts as a result
+        error[name] = _storable(secrets.mask(value)) if isinstance(value, str) else clean_value(value)
     message, trace = (redaction.mask_text(error[name] or "") for name in ("message", "traceback"))
     return error | {"message": message[:MAX_MESSAGE], "traceback": trace[-MAX_TRACEBACK:] or None}
 
@@ -202,7 +202,11 @@ def encode_result(result: Any) -> str:
 
 
 def _clean(text: str) -> str:
-    return secrets.mask_result(text).replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="replace").decode()
+    return _storable(secrets.mask_result(text))
+
+
+def _storable(text: str) -> str:
+    return text.replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="replace").decode()
 
 
 def _clean_json(text: str) -> str:
