@@ -8,6 +8,7 @@ import pytest
 
 from app import settings
 from workers.programs import backlog
+from workers.programs.excerpt import Excerpt
 from workers.targets import shell
 
 SECRET = "0123456789abcdefghijklmnopqrstuv"
@@ -74,6 +75,15 @@ def _secret(monkeypatch):
     yield
     monkeypatch.undo()
     settings.load.cache_clear()
+
+
+@pytest.mark.usefixtures("_secret")
+@pytest.mark.parametrize("size", [7, 100, 4096])
+def test_an_excerpt_has_the_whole_masked_text_however_it_arrives(size):
+    text, excerpt = "".join(f"{number} {SECRET}\n" for number in range(1500)), Excerpt()
+    for start in range(0, len(text), size):
+        excerpt.add(text[start : start + size])
+    assert excerpt.finish() == (text.replace(SECRET, "***"), False)
 
 
 @pytest.mark.usefixtures("_secret")

@@ -27,7 +27,8 @@ class Excerpt:
         self._unmasked.write(text)
         # each search reads the unsafe end again, and a program may send one short line at a time
         if self._unmasked.tell() > KEPT + 4 * self._search.max_length:
-            self._unmasked.write(self._keep(self._search.safe_end))
+            rest = self._keep(self._search.safe_end)
+            self._unmasked.write(rest)
 
     def skip(self, size: int) -> None:
         """Leave out so many bytes, and the text before them that may hold the beginning of a secret."""
