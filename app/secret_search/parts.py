@@ -19,10 +19,13 @@ MAX_DEPTH = 4
 MIN_TOKEN = 12
 """Characters from which a random part of a URL is secret."""
 
-_SECRET_NAME = re.compile(r"(?:key|keys|pass|pw|salt|seed|key.data|\bsig|\bpin)$", re.IGNORECASE)
+_SECRET_NAME = re.compile(r"(?:pass|pw|salt|seed|key.data|\bsig|\bpin)$", re.IGNORECASE)
 """Names that stand for a secret inside of a secret, besides those of `masks.SECRET`."""
+_KEY_NAME = re.compile(r"keys?$", re.IGNORECASE)
+"""Names that stand for a secret if their value is random, unlike that of `partition_key`."""
 _PUBLIC_NAME = re.compile(
     r"(?:ur[il]|endpoint|host|server|user|login|name|mail|database|db|type|method|file|path|region|bucket|scopes?|_at"
+    r"|authentication"
     r"|project|account|tenant|catalog|version|fingerprint|(?<!secret.)(?<!secret)(?<!session.)(?<!session)id)$|publi",
     re.IGNORECASE,
 )
@@ -90,7 +93,8 @@ def _parts(text: str, depth: int) -> Iterator[Secret]:
 def _of_fields(fields: list[_Field], depth: int) -> Iterator[Secret]:
     public = "/".join(field.value for field in fields if _PUBLIC_NAME.search(field.name))
     for name, value, before, is_in_secret in fields:
-        may_be_secret = is_in_secret or _is_secret_name(name) or _is_token(value)
+        is_key = _KEY_NAME.search(name) and randomness.is_random(value)
+        may_be_secret = is_in_secret or is_key or _is_secret_name(name) or _is_token(value)
         if may_be_secret and not _PUBLIC_NAME.search(name):
             yield from _of_secret(Secret(value, before=before, is_whole=True), public, depth)
         elif any(sign in value for sign in ("=", "://", "{", "\n")):
@@ -117,8 +121,10 @@ def _of_url(url: re.Match[str]) -> Iterator[Secret]:
         candidates.append(user)
     if not scheme.startswith("http"):  # Apprise may have a token in place of the host
         candidates.append(authority)
-    candidates += [each for each in re.split("[?#&]", url[0])[1:] if "=" not in each]
+    candidates += re.split("[?#&]", url[0])[1:]
     for part in candidates:
+        if "=" in part.rstrip("="):
+            continue
         if len(part) >= MIN_TOKEN and randomness.is_random(part) and not part.isdigit():
             yield from (Secret(part), Secret(unquote(part)))
 

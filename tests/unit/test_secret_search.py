@@ -80,6 +80,8 @@ ORDINARY = f"{HOST} reporting_user_1 shop_production_2090 require Bearer true 54
         (f"Server={HOST};Pwd={{a;b}}}}9Xq7w}};User Id=reporting_user_1", "a;b}9Xq7w"),
         (f"Server={HOST};Password=two w0rds 9;User Id=reporting_user_1;", "two w0rds 9"),
         (f"AccountName=reporting_user_1;AccountKey={TOKEN}==;EndpointSuffix={HOST}", f"{TOKEN}=="),
+        (f"Endpoint=sb://{HOST}/;SharedAccessKey={TOKEN};Authentication=shop_production_2090", TOKEN),
+        (json.dumps({"partition_key": "shop_production_2090", "signing_key": PASSWORD}), PASSWORD),
         (f"reporting_user_1:{PASSWORD}", PASSWORD),
         (f"reporting_user_1:{PASSWORD}@tcp({HOST}:3306)/shop_production_2090", PASSWORD),
         (f"{HOST}:5432:shop_production_2090:reporting_user_1:{PASSWORD}", PASSWORD),
