@@ -24,8 +24,8 @@ MAX_BRIEF = 300
 MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
 
 _STAND_IN = "standIn4aMask"
-_MASK_IN_PLACE = re.compile(r"(?:\b\w++\W{0,8}?)?\*\*\*(?=(.))")
-"""A mask in the text of JSON, with the word before it and the character after it."""
+_MASK_IN_PLACE = re.compile(r"(?:\b\w++\W{0,8}?)?\*\*\*(?=([\w*/]?))")
+"""A mask in the text of JSON, with the word before it, and the next character if that continues a word or path."""
 
 
 def brief(message: str) -> str:
@@ -41,7 +41,8 @@ def mask_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
     shown = {name: mask(value) if name in FIELDS else value for name, value in fields.items()}
     if webhook := (fields.get("notify") or {}).get("webhook"):
         address = urlsplit(webhook)
-        shown["notify"] = {**fields["notify"], "webhook": f"{address.scheme}://{address.hostname}/{MASK}"}
+        host = f"[{address.hostname}]" if "[" in address.netloc else address.hostname
+        shown["notify"] = {**fields["notify"], "webhook": f"{address.scheme}://{host}/{MASK}"}
     return shown
 
 

@@ -11,7 +11,10 @@ from app.redaction import MASK
 _LABEL = re.compile(r"\w*\W*\Z")
 """The word before a mask, such as `token=`."""
 
+_HOST = re.compile(r"""://[^\s/?#"']*+""")
+
 MAX_LABEL = 64
+"""Characters before a mask that are searched for that word."""
 
 
 def fill(sent: Any, stored: Any) -> Any:
@@ -19,7 +22,7 @@ def fill(sent: Any, stored: Any) -> Any:
     if isinstance(sent, Mapping) and isinstance(stored, Mapping):
         return {key: fill(inner, stored.get(key)) for key, inner in sent.items()}
     edited, shown = (json.dumps(value).split(MASK) for value in (sent, redaction.mask(stored)))
-    if len(shown) == 1 or _labels(edited) != _labels(shown):
+    if len(shown) == 1 or not _has_same_places(edited, shown):
         return sent
     rest = json.dumps(stored).removeprefix(shown[0]).removesuffix(shown[-1])
     secrets = []
@@ -33,5 +36,10 @@ def fill(sent: Any, stored: Any) -> Any:
     return filled if redaction.mask(filled) == redaction.mask(sent) else sent
 
 
-def _labels(pieces: list[str]) -> list[list[str]]:
-    return [_LABEL.findall(piece[-MAX_LABEL:]) for piece in pieces[:-1]]
+def _has_same_places(edited: list[str], shown: list[str]) -> bool:
+    """Return whether each secret is still meant for the same place. The lists have the texts around the masks."""
+    labels = [[_LABEL.findall(piece[-MAX_LABEL:])[0] for piece in pieces[:-1]] for pieces in (edited, shown)]
+    if labels[0] != labels[1] or _HOST.findall(MASK.join(edited)) != _HOST.findall(MASK.join(shown)):
+        return False
+    is_ambiguous = len(set(labels[1])) < len(labels[1])  # two commands may have changed places
+    return not is_ambiguous or edited[:-1] == shown[:-1]

@@ -17,7 +17,7 @@ KEYWORDS = ("pass", "pw", "secret", "sig", "session", "token", "credential", "co
 """Each name of a secret contains one of these. They are far quicker to search for than an expression."""
 
 _ENDING = re.compile(
-    r"(?:passw(?:or)?d|passphrase|secret|token|credentials?|cookie|authorization|[a-z]key|(?:api|secret|access).key"
+    r"(?:passw(?:or)?d|passphrase|(?:secret|token)(?:-string|-value)?|credentials?|cookie|authorization|[a-z]key|(?:api|secret|access).key"
     r"|[_.-](?:pass|pwd?|key|auth|bearer))$",
     re.IGNORECASE,
 )
@@ -27,7 +27,9 @@ _REFERENCE = re.compile(
 )
 """A name that only refers to a secret, such as `--password-file`."""
 
-_OTHER_KEY = re.compile(r"(?i)(?<!cache)(?<!sort)(?<!object)(?<!primary)(?<!partition)(?<!idempotency)[_.]key$")
+_OTHER_KEY = re.compile(
+    r"(?i)(?<!cache)(?<!sort)(?<!object)(?<!primary)(?<!partition)(?<!idempotency)(?:[_.]key|(?-i:(?<=[a-z])Key))$"
+)
 
 _COUNTED = re.compile(
     r"(?i:(?:ord|ation)?(?:s|[_.-]?(?:count|total|errors|failures|resets|usage|limit))|(?:at)?ed)(?![a-z])"
@@ -41,16 +43,18 @@ _FIGURE = re.compile(
 )
 """A number with its unit. Further fields may follow it, as in `tokens=12,errors=0`."""
 
-_PASSES = re.compile(r"(?:^|[_.-])pass=\d{1,3}\W*$", re.IGNORECASE)
+_PASSES = re.compile(r"(?:^pass=\d{1,5}|[_.-]pass=\d\d?)\W*$", re.IGNORECASE)
 """A number of passed tests, or of a round."""
 
 
 def is_secret(name: str, value: str) -> bool:
     """Return whether a value looks secret under its name."""
     if not is_secret_name(name):
-        is_key = _OTHER_KEY.search(name) and len(value) >= random_parts.MIN_LENGTH and not re.search("[/.]", value)
-        return bool(is_key and (name.isupper() or random_parts.is_random(value)))
-    return not (_is_counted(name) and _FIGURE.match(value)) and not _PASSES.search(f"{name}={value}")
+        if not _OTHER_KEY.search(name) or len(value) < random_parts.MIN_LENGTH:
+            return False
+        is_word, is_random = not re.search("[/.]", value), random_parts.is_random(value)
+        return (is_word or is_random) if name.isupper() else (is_word and is_random)
+    return not (is_counted(name) and _FIGURE.match(value)) and not _PASSES.search(f"{name}={value}")
 
 
 @lru_cache(maxsize=1024)
@@ -63,7 +67,8 @@ def ends_with_secret(name: str) -> bool:
     return _ENDING.search(name) is not None
 
 
-def _is_counted(name: str) -> bool:
+def is_counted(name: str) -> bool:
+    """Return whether a name is that of a figure, such as `token_count`."""
     if name.lower().endswith("credentials"):  # the plural usually means one secret
         return False
     return all(_COUNTED.match(name, word.end()) for word in SECRET.finditer(name))

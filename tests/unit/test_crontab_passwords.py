@@ -1,7 +1,5 @@
 """The names and notes of a crontab import leave passwords out."""
 
-import re
-
 import pytest
 
 from punctual.cli.importers import crontab, crontab_names
@@ -30,6 +28,9 @@ WITH_PASSWORD = [
     'curl -H "Authorization: Bearer <>" https://shop.example',
     "curl -H 'Authorization: token <>' https://shop.example",
     "curl -H X-Api-Key:<>",
+    "curl -H 'private-token:<>' https://shop.example",
+    "curl hooks.slack.com/services/<>",
+    "curl shop.example/cron/<>",
     """curl -d '{"user": "a", "password": "<>"}' https://shop.example""",
     "curl -d user=a -d password=<> https://shop.example",
     "curl -d hi https://hooks.slack.com/services/<>",
@@ -84,7 +85,7 @@ def test_a_name_masks_the_password_and_a_note_recommends_a_secret(form):
     command = form.replace("<>", PASSWORD)
     result = crontab.convert(f"@daily {command}")
     [draft] = result.drafts
-    assert draft.fields["name"] == re.sub(r"(?<=//)\w*:<>|'<>'|<>", "***", form) + " (@daily)"
+    assert draft.fields["name"] == form.replace("'<>'", "<>").replace("<>", "***") + " (@daily)"
     assert draft.fields["kwargs"]["argv"][2] == command
     assert "punctual secrets set" in str(result.notes)
     assert PASSWORD not in str(result.notes)

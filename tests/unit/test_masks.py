@@ -37,6 +37,12 @@ WITH_SECRET = [
     "cd /srv\nmysqldump \\\n  -p<> shop\nmkdir -pv old",
     "curl -u deploy:<> -H 'X-Api-Key: <>' https://example.com",
     "Authorization: Bearer <> was rejected",
+    "curl -H 'Token: <>' -H \"api_key:<>\" https://example.com",
+    "curl -u <>: https://example.com",
+    "mysqldump\t-uroot\t-p<>; sshpass  -p <> ssh -p 22 db",
+    "HTTPSConnectionPool(host='hooks.slack.com', port=443): Max retries exceeded with url: /cron/<> (Caused by",
+    "https://example.com/?token[]=<>",
+    "aws configure set aws_secret_access_key <>",
     "Cookie: <>\nAccept: text/html",
     "backup --password <> --to /srv",
     "backup --secret-value <>",
@@ -75,6 +81,10 @@ WITHOUT_SECRET = [
     '{"url":"https://example.com","to":"ann@example.com"}',
     "sort_key=created_at cache_key=5bf66975d4c7",
     '    password = os.environ["DB"]\n    Client(api_key=settings.API_KEY, token=read_token())',
+    "{'Code': 'NoSuchKey', 'Key': 'reports/2090.csv', 'key': 'PROJ-123', 'pass': 1200}",
+    "{'token_usage': {'in': 1, 'out': 2}, 'password': ['This password is too short.']}",
+    "token: expired\nunexpected token: 'else'\n    connect(password=password, host=host)",
+    'WWW-Authenticate Bearer error="invalid_token"',
     "php artisan auth:clear-resets",
 ]
 
@@ -101,7 +111,18 @@ def test_causes_figures_ids_and_references_stay(text):
         ("{ password: 'hunter', host: 'db' }", "{ password: ***, host: 'db' }"),
         ("password=k9'Tr4;w2&xp next", "password=*** next"),
         ("mysql -p'k9'\\''Tr4' shop", "mysql -p*** shop"),
-        ("Cookie: a=1; b=2", "Cookie: ***"),
+        ('Cookie: a="1"; b=2', "Cookie: ***"),
+        ("curl -H 'Authorization: OAuth abc' example.com", "curl -H 'Authorization: ***' example.com"),
+        ("Authorization: GenieKey abc123 was rejected", "Authorization: *** was rejected"),
+        ("{'token': 'cut…\nValueError: it's full", "{'token': '***\nValueError: it's full"),
+        ("{'token': UUID('5bf66975'), 'n': 1}", "{'token': '***', 'n': 1}"),
+        ('{"password": "kqz(8Hd", "secret": "$ecret"}', '{"password": "***", "secret": "***"}'),
+        ("pg://app:abc(9X2k@db password=kqz[8Hd72", "pg://***@db password=***"),
+        (
+            "SENDGRID_KEY=SG.Zq81mWv03L.pXa7 send --account-key Zq81mW/v03LpXa7",
+            "SENDGRID_KEY=*** send --account-key ***",
+        ),
+        ("url: /services/T0/B0/abc (host hooks.slack.com)", "url: /services/*** (host hooks.slack.com)"),
         ("{'credentials': {'a': '}', 'b': [1]}, 'error': 'full'}", "{'credentials': '***', 'error': 'full'}"),
         ("{'credentials': {'a': 'cut he", "{'credentials': '***'"),
         ('{"token": 1234}', '{"token": "***"}'),
@@ -109,6 +130,7 @@ def test_causes_figures_ids_and_references_stay(text):
 )
 def test_a_secret_is_masked_to_its_end(text, shown):
     assert masks.mask_text(text) == shown
+    assert redaction.contains_inner_mask(shown)
 
 
 @pytest.mark.parametrize(
@@ -117,10 +139,11 @@ def test_a_secret_is_masked_to_its_end(text, shown):
         ["mysqldump", "-u", "shop", "-p<>", "shop"],
         ["/usr/bin/curl", "-u", "deploy:<>", "-H", "X-Api-Key: <>", "https://example.com/?a=1&b=2"],
         ["backup", "", "--days", 3, "--password", "<>", "--token=<>", "--to", "/srv"],
+        ["docker", "run", "-e", "DB_PASSWORD=<>", "-H", "private-token:<>", "shop"],
         ["sshpass", "-p", "<>", "ssh", "-p", "22", "db"],
     ],
 )
-@pytest.mark.parametrize("secret", [SECRET, "a&b;c", "$ecret1'x"])
+@pytest.mark.parametrize("secret", [SECRET, "a&b;c", "$ecret1'x", "abc(9X2k", "ab;;cd9X"])
 def test_the_words_of_a_command_are_masked_one_by_one(form, secret):
     def filled(value):
         return [word.replace("<>", value) if isinstance(word, str) else word for word in form]
@@ -156,6 +179,14 @@ PIECES = ["token", "key", "--password", "Basic ", "mysql ", "-p", "https://", "/
 def test_a_masked_body_stays_json_and_keeps_its_other_fields(secret, other):
     body = json.dumps({"n": 1, "password": secret + SECRET, "credentials": {"a": [secret, other]}, "z": 2})
     assert json.loads(masks.mask_text(body)) == {"n": 1, "password": "***", "credentials": "***", "z": 2}
+
+
+@given(
+    st.lists(st.lists(st.sampled_from([*PIECES, "curl ", "-u", "-H", ")", ","]), max_size=8).map("".join), max_size=3)
+)
+def test_each_mask_is_recognised_if_it_comes_back(texts):
+    shown = masks.mask(texts)
+    assert redaction.contains_inner_mask(shown) == (shown != texts)
 
 
 @pytest.mark.thorough

@@ -110,8 +110,20 @@ def fill_masks(fields: Fields, stored: Fields) -> dict[str, Any]:
         if fields.get(name):
             restored[name] = _restore_value(fields[name], stored[name])
     if fields.get("args"):
-        by_position = _restore_value(dict(enumerate(fields["args"])), dict(enumerate(stored["args"])))
-        restored["args"] = list(by_position.values())
+        restored["args"] = _restore_args(fields["args"], stored["args"])
+    return restored
+
+
+def _restore_args(sent: Sequence[Any], stored: Sequence[Any]) -> list[Any]:
+    """Restore each positional argument. One may look secret only after the others, as in `["--token", "abc"]`."""
+    if redaction.MASK not in str(sent):
+        return list(sent)
+    shown, restored = redaction.mask(list(stored)), list(sent)
+    for position, value in enumerate(stored[: len(sent)]):
+        if is_equal(list(sent[max(0, position - 1) : position + 1]), shown[max(0, position - 1) : position + 1]):
+            restored[position] = value
+        else:
+            restored[position] = _restore_value(sent[position], value)
     return restored
 
 

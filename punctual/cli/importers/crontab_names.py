@@ -27,7 +27,7 @@ def former_name(text: str, expression: str) -> str:
 
 def _title(text: str) -> str:
     """Return a text without secrets and random parts. A hash tells lines apart that differ only in an ID."""
-    masked = masks.mask_text(text)
+    masked = masks.mask_text(text, keeps_users=True)
     title = masks.without_random_parts(masked)
     return _shorten(title if title == masked else f"{title} {_hash(masked)}")
 

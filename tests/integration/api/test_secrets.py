@@ -171,6 +171,25 @@ def test_an_export_contains_no_secrets_and_importing_it_changes_none(calling, cl
     assert "kwargs.headers: *** hides a secret. Replace it with the actual value." in refused
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"args": ["sync", "--token", SECRET]},
+        {"args": ["mysql", f"-p{SECRET}", {"password": SECRET}]},
+        {"kwargs": {"argv": ["curl", "-u", f"{SECRET}:", "https://example.com"]}},
+        {"kwargs": {"code": f"connect(host='db', password='{SECRET}')"}},
+        {"notify": {"webhook": f"https://[2001:db8::1]:8443/{SECRET}"}},
+    ],
+)
+def test_only_its_own_task_fills_the_mask_of_an_export(client, punctual, register, tmp_path, fields):
+    task, file = register(name="sync", **fields), tmp_path / "tasks.json"
+    file.write_text(punctual("export").stdout)
+    assert SECRET not in file.read_text()
+    assert "1 unchanged" in punctual("import", str(file)).stderr
+    client.delete(f"{TASKS}/{task['id']}", headers={"If-Match": "*"})
+    assert "export --complete" in punctual("import", str(file), code=1).stderr
+
+
 def test_celery_calls_keep_secrets_and_reject_masks(calling):
     def call(task, /, **arguments):
         task.push_request(id=str(arguments), called_directly=False, origin="an app")
