@@ -15,7 +15,7 @@ from celery.local import Proxy
 
 from app import messages, redaction, secrets, settings
 from app.broker.celery_app import celery_app
-from app.settings import session_keys
+from app.settings import own_variables
 from workers import import_path
 from workers.attempt import log_streams
 from workers.import_path import OUR_PACKAGES, OWN_PYTHON_ADVICE
@@ -38,7 +38,7 @@ def load(
     on_error: Callable[[BaseException], object] = lambda _: None,
 ) -> dict[str, str]:
     """Import the modules. With `skips_broken`, return the problem of each broken one instead of ending the process."""
-    _hide_session_keys()
+    _hide_own_secrets()
     import_path.resolve_links()
     problems = {}
     fatal = json.loads(os.environ.get(FATAL_VARIABLE, "{}"))
@@ -73,9 +73,10 @@ def load(
     return problems
 
 
-def _hide_session_keys() -> None:
-    """Remove the keys from the environment, because the user's code may print it or pass it on."""
-    for name in session_keys.own_variables(settings.start_environment()):
+def _hide_own_secrets() -> None:
+    """Remove Punctual's secrets from the environment, because the user's code may return it or pass it on."""
+    settings.load()  # from now on, only `start_environment` has them
+    for name in own_variables.find(settings.start_environment()):
         os.environ.pop(name, None)
 
 

@@ -4,7 +4,7 @@ import ast
 from itertools import pairwise
 
 from app import settings
-from app.settings import session_keys
+from app.settings import variables
 from app.settings.fields import MAX_DEFAULT_LOOPS
 from manual import markdown
 
@@ -61,7 +61,7 @@ def page():
         if name in SECTIONS:
             rows = sections[SECTIONS[name]] = []
         text = markdown.described(texts.get(name), f"The setting {name}", f"Give it a docstring in {SOURCE}")
-        shown = settings.PREFERRED_NAMES[name] if name in session_keys.SETTINGS else name
+        shown = settings.PREFERRED_NAMES[name] if name in variables.SESSION_KEYS else name
         rows.append([f"`{shown}`", DEFAULTS.get(name) or _default(field), text.replace("](docs/", "](")])
     parts = []
     for heading, rows in sections.items():
