@@ -9,21 +9,7 @@ from typing import Any
 import structlog
 
 from app import secrets, settings
-
-QUIET_LOGGERS = (
-    "amqp",
-    "kombu",
-    "authlib",  # logs the PKCE verifier
-    "httpx",
-    "httpcore",
-    "celery.redirected",
-    "celery.worker.strategy",
-    "celery.app.trace",
-    "celery.pool",
-)
-"""Loggers that write a line for every message or request. PostgreSQL already holds the record of each run. The URLs
-that httpx logs may contain secrets, and so may the arguments that celery.pool logs."""
-
+from punctual.execution import quiet_loggers
 
 context: ContextVar[Callable[[], Mapping[str, Any]] | None] = ContextVar("context", default=None)
 """Returns the fields to add to a log line. It is only called when a line is logged, because most runs log nothing."""
@@ -53,8 +39,8 @@ def configure() -> None:
     root = logging.getLogger()
     root.handlers = [handler]
     root.setLevel(config.LOG_LEVEL)
-    for name in QUIET_LOGGERS:
-        logging.getLogger(name).setLevel(max(logging.WARNING, root.level))
+    for name, level in quiet_loggers.LEVELS.items():
+        logging.getLogger(name).setLevel(max(level, root.level))
 
 
 def is_own(handler: logging.Handler) -> bool:

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from functools import cache
 from types import FunctionType
 
-from punctual.execution import log_handlers
+from punctual.execution import log_handlers, quiet_loggers
 from punctual.execution.log_handlers import Observation
 from punctual.execution.output import REMARK
 
@@ -117,7 +117,7 @@ def _wrap_loggers() -> None:
                 call_handlers(logger, record)
                 return
             # Calling the original would add a frame, and some handlers expect the caller at a fixed depth.
-            for each in _with_parents(logger):
+            for each in with_parents(logger):
                 for handler in each.handlers:
                     if record.levelno >= handler.level:
                         handler.handle(record)
@@ -145,7 +145,7 @@ def _copying(logger: logging.Logger, record: logging.LogRecord) -> Iterator[None
         copier.copy(observation)
 
 
-def _with_parents(logger: logging.Logger | None) -> Iterator[logging.Logger]:
+def with_parents(logger: logging.Logger | None) -> Iterator[logging.Logger]:
     while logger is not None:
         yield logger
         logger = logger.parent if logger.propagate else None
@@ -153,15 +153,15 @@ def _with_parents(logger: logging.Logger | None) -> Iterator[logging.Logger]:
 
 def _find_handlers(logger: logging.Logger, record: logging.LogRecord) -> tuple[LogCopy | None, list[logging.Handler]]:
     copier, handlers = None, []
-    for each in _with_parents(logger):
+    for each in with_parents(logger):
         for handler in (*each.handlers, *vars(each).get("punctual_copies", ())):
             if isinstance(handler, LogCopy) and record.levelno >= handler.level and handler.wants(record):
                 copier = handler
             elif isinstance(handler, logging.Handler) and not isinstance(handler, logging.NullHandler):
                 handlers.append(handler)
-    if copier is not None:
-        handlers = copier.select(handlers, record)
-    return copier, handlers
+    if copier is None or quiet_loggers.hides(logger, record.levelno):
+        return None, handlers
+    return copier, copier.select(handlers, record)
 
 
 def _add_echoes(observation: Observation) -> None:

@@ -85,6 +85,16 @@ def app():
         yield App()
 
 
+def test_the_output_has_the_urls_of_a_library_only_if_the_app_sets_its_level(app):
+    app.root.addHandler(handler())
+    library = app.manager.getLogger("httpx")
+    library.info("POST /%s", SECRET)
+    library.warning("slow")
+    library.setLevel("INFO")
+    library.info("GET /wanted")
+    assert app.output == "slow\nGET /wanted\n"
+
+
 SETUPS = {
     "level": (lambda: [handler(level="INFO")], ""),
     "dropping filter": (lambda: [handler(drop)], LEFT_OUT),

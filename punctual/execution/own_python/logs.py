@@ -10,7 +10,7 @@ from functools import partial
 from typing import TextIO
 
 from punctual.execution import log_copy, log_handlers
-from punctual.execution.own_python import MARKS
+from punctual.execution.own_python import MARKS, info_records
 
 
 class Capture(log_copy.LogCopy):
@@ -25,7 +25,7 @@ class Capture(log_copy.LogCopy):
         """Libraries log their setup, which would fill the output of each run."""
 
     def install(self) -> None:
-        logging.root.setLevel(logging.INFO)
+        info_records.install(lambda: not self.is_importing, self.add)
         self.attach(logging.root)
         log_handlers.let_interruptions_pass()
         self._watch(sys.stdout)
@@ -39,12 +39,14 @@ class Capture(log_copy.LogCopy):
         super().copy(observation)
 
     def write(self, level: str, text: str) -> None:
+        if text == log_copy.LEFT_OUT or not _is_printed(self.thread.observation):
+            self.add(level, text)
+
+    def add(self, level: str, text: str) -> None:
         if text == log_copy.LEFT_OUT:
             if self.has_left_out_lines:
                 return
             self.has_left_out_lines = True
-        elif _is_printed(self.thread.observation):
-            return
         self.send(level, text)
 
     def send(self, level: str, text: str) -> None:

@@ -209,8 +209,9 @@ PRINTING_HANDLER = "type('H', (logging.Handler,), {'emit': lambda _, record: pri
     ("setup", "lines"),
     [
         ("pass", ["first", "second"]),
-        ("logging.basicConfig(format='own %(message)s')", ["own first", "own second"]),
-        (f"logging.root.addHandler({PRINTING_HANDLER})", ["own first", "own second"]),
+        ("logging.basicConfig(format='own %(message)s')", ["first", "own second"]),
+        ("logging.basicConfig(format='own %(message)s', level='INFO')", ["own first", "own second"]),
+        (f"logging.root.addHandler({PRINTING_HANDLER}); logging.root.setLevel(20)", ["own first", "own second"]),
         ("logging.basicConfig(filename='log')", ["first", "second"]),
     ],
 )
