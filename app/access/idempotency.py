@@ -84,6 +84,11 @@ def record_key(session: Session, route: str, key: str, now: datetime) -> bool:
     return inserted.first() is not None
 
 
+def has_key(session: Session, route: str, key: str) -> bool:
+    """Return whether `record_key` has recorded a key. The record stays for at least RETENTION."""
+    return session.scalar(select(SavedResponse.key).filter_by(route=route, key=key)) is not None
+
+
 def delete_old(session: Session, now: datetime, limit: int = BATCH) -> int:
     """Delete expired responses and return their number."""
     old = select(SavedResponse.route, SavedResponse.key).where(SavedResponse.created_at <= now - RETENTION).limit(limit)

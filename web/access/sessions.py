@@ -1,6 +1,7 @@
 """Sessions of the pages: a signed cookie with a fingerprint of the key, or with a person from OpenID Connect.
 
 A session ends when its key is revoked or replaced, or when the provider no longer confirms the person's role.
+A sign-out is recorded in PostgreSQL, because the cookie may have been copied.
 """
 
 import hashlib
@@ -25,14 +26,52 @@ MAX_AGE = timedelta(days=7)
 MAX_RENEWAL_AGE = timedelta(hours=12)
 """Time after a person's sign-in in which the session is renewed. Otherwise an open tab would never be signed out."""
 
+SIGN_OUT = "sign-out"
+"""The route under which `idempotency` records ended sessions."""
+
 
 def exists() -> bool:
     """Whether this browser has signed in. The session may have ended since."""
     return "key" in flask.session or "person" in flask.session
 
 
+def check() -> None:
+    """Clear the session if any copy of it has signed out. May raise Unavailable."""
+    if is_checked():
+        return
+    with db.statement() as session:
+        if idempotency.has_key(session, SIGN_OUT, _session_id()):
+            flask.session.clear()
+    flask.g.is_session_checked = True
+
+
+def is_checked() -> bool:
+    """Whether this request has no session, or has verified that its session has not signed out."""
+    return not exists() or "is_session_checked" in flask.g
+
+
+def end() -> None:
+    """End the session in all web processes. May raise Unavailable."""
+    if exists():
+        with db.transaction() as session:
+            idempotency.record_key(session, SIGN_OUT, _session_id(), db.now(session))
+    flask.session.clear()
+
+
+def _session_id() -> str:
+    holder = person()
+    return f"{holder.id if holder else flask.session['key']} {flask.session.get('since')} {flask.session.get('nonce')}"
+
+
+def _begin(**values: object) -> None:
+    end()  # a new session must not inherit data or the CSRF token of an earlier one
+    flask.session.permanent = True
+    flask.session.update(values, since=int(clock.now().timestamp()), nonce=secrets.token_hex(8))
+
+
 def actor() -> Actor | None:
-    """Return the holder of the session if it has not expired and its key or role is still valid."""
+    """Return the holder of the session if it has not ended and its key or role is still valid."""
+    check()
     holder = person()
     if holder is None:
         return _key_holder()
@@ -64,13 +103,8 @@ def start(text: str) -> bool:
     actor_ = identity.actor_of_key(text, Via.PAGE)
     if actor_ is None:
         return False
-    flask.session.clear()  # a new session must not inherit data or the CSRF token of an earlier one
-    flask.session.permanent = True
     key = identity.cache.get(actor_.key) if actor_.key else None
-    fingerprint = _fingerprints(text if key is None else _key_identity(key))[0]
-    flask.session.update(
-        key=actor_.id, fingerprint=fingerprint, since=int(clock.now().timestamp()), nonce=secrets.token_hex(8)
-    )
+    _begin(key=actor_.id, fingerprint=_fingerprints(text if key is None else _key_identity(key))[0])
     return True
 
 
@@ -92,10 +126,7 @@ def person() -> Person | None:
 
 
 def start_for_person(holder: Person, login_hint: str | None) -> None:
-    flask.session.clear()
-    flask.session.permanent = True
-    now = int(clock.now().timestamp())
-    flask.session.update(person=asdict(holder), since=now, confirmed=now, login_hint=login_hint)
+    _begin(person=asdict(holder), confirmed=int(clock.now().timestamp()), login_hint=login_hint)
 
 
 def is_renewable() -> bool:

@@ -15,6 +15,7 @@ from web.ui.rendering import NOT_SAVED, add_security_headers, blp, form_page, pa
 @blp.route("/sign-in", methods=["GET", "POST"])
 def sign_in() -> flask.typing.ResponseReturnValue:
     """Ask for a key, and open a session for its holder. A one-time link needs no key."""
+    sessions.check()
     wrong = False
     link = flask.request.args.get("link")
     if link is not None and flask.request.method == "GET":
@@ -39,7 +40,7 @@ def sign_in() -> flask.typing.ResponseReturnValue:
 @blp.post("/sign-out")
 def sign_out() -> flask.typing.ResponseReturnValue:
     """End the session."""
-    flask.session.clear()
+    sessions.end()
     return flask.redirect(flask.url_for("ui.sign_in"), 303)
 
 

@@ -109,6 +109,7 @@ def finish_sign_on() -> flask.typing.ResponseReturnValue:
     """Start or renew the session of a person who returns from the provider."""
     if not config.is_enabled():
         raise errors.NotFound
+    sessions.check()
     sign_in = pending.pop(flask.request.args.get("state", ""))
     if sign_in is None:  # any site can link here, so an existing session stays
         message = "This sign-in has expired or began in another browser. Sign in again."
@@ -117,7 +118,7 @@ def finish_sign_on() -> flask.typing.ResponseReturnValue:
         _admit(sign_in, _claims(sign_in))
     except errors.PunctualError as error:
         if _ends_session(error, sign_in):
-            flask.session.clear()
+            sessions.end()
         return _failure(error, sign_in.back, unsaved=sign_in.unsaved, is_renewal=sign_in.is_renewal)
     if sign_in.is_renewal and FORM_ID.fullmatch(str(sign_in.unsaved)):
         return page("renewal", address=sign_in.back, resend=sign_in.unsaved)

@@ -257,6 +257,23 @@ def test_an_expired_session_holds_only_its_own_forms_and_saves_nothing_yet(sign_
     assert client.get(f"/api/v1/tasks/{task['id']}").json["name"] == task["name"]
 
 
+@pytest.mark.parametrize("has_nonce", [True, False], ids=["present cookie", "cookie of the last release"])
+def test_signing_out_ends_a_copy_from_before_a_renewal(app, provider, sign_in, anonymous, has_nonce):
+    sign_in()
+    if not has_nonce:
+        with anonymous.session_transaction() as session:
+            del session["nonce"]
+    copy = app.test_client()
+    copy.set_cookie("punctual", cookie := anonymous.get_cookie("punctual").value)
+    assert (role(copy), renew(provider, anonymous).status_code) == ("editor", 303)
+    anonymous.post("/sign-out", data={"csrf_token": token(anonymous.get("/limits").text)})
+    assert role(copy) is None
+    copy.set_cookie("punctual", cookie)
+    assert renew(provider, copy).status_code == 401
+    sign_in()
+    assert role(anonymous) == "editor"
+
+
 def test_signing_out_of_an_expired_session_prevents_its_renewal(provider, sign_in, anonymous):
     sign_in()
     form = {"csrf_token": token(anonymous.get("/limits").text)}
