@@ -59,6 +59,7 @@ Punctual runs as {user}, and starts with the machine. Each day it makes a backup
 For TLS, install Caddy and put this into /etc/caddy/Caddyfile, with your own host name:
 
   punctual.example.com {{
+      respond /metrics 404
       reverse_proxy 127.0.0.1:{port}
   }}
 
