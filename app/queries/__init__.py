@@ -9,6 +9,7 @@ from app.queries.cluster import audit as audit
 from app.queries.cluster import audit_order as audit_order
 from app.queries.cluster import cluster as cluster
 from app.queries.cluster import draining_runs as draining_runs
+from app.queries.cluster import visible_depths as visible_depths
 from app.queries.finished import last_finished as last_finished
 from app.queries.health import TaskHealth as TaskHealth
 from app.queries.health import health as health

@@ -1,15 +1,17 @@
 """Queries for the operation of the cluster: processes, queues, API keys and the audit log."""
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache
 
 from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
+from sqlalchemy.orm.attributes import set_committed_value
 
 from app import shards
+from app.access import actors
 from app.access.api_keys import count_in_use
 from app.db import run_conditions
 from app.enums import NodeKind, RunState, Wait
@@ -74,6 +76,8 @@ def cluster(session: Session, now: datetime) -> Cluster:
         select(Task).where(Task.auto_pause_reason.is_not(None)).order_by(Task.updated_at.desc()).limit(MAX_PAUSED_TASKS)
     )
     workers = [node for node in live_nodes if node.kind == NodeKind.WORKER]
+    if (actor := actors.current(session)) and actor.is_restricted:
+        _restrict_reports(session, live_nodes)
     return Cluster(
         now=now,
         beats=[node for node in live_nodes if node.kind == NodeKind.BEAT],
@@ -82,6 +86,27 @@ def cluster(session: Session, now: datetime) -> Cluster:
         queues=count_queues(session, now, [worker for worker in workers if nodes.is_present(worker, now)]),
         paused_tasks=list(session.scalars(paused_tasks)),
     )
+
+
+def _restrict_reports(session: Session, processes: Sequence[Node]) -> None:
+    """Replace the details in which processes report on the tasks of all teams. The rows do not change."""
+    on_loops = set(session.scalars(select(Target.name).where(capacities.OF_TARGET != Capacity.POOL)))
+    query = select(Run.worker, Run.target).where(run_conditions.in_state(RunState.RUNNING))
+    running = Counter[tuple[str | None, bool]]()
+    for rows in shards.ask_each(session, lambda shard: shard.execute(query).all()):
+        running.update((worker, target in on_loops) for worker, target in rows)
+    for node in processes:
+        details = dict(node.details)
+        if node.kind == NodeKind.WORKER:
+            details |= {"running": running[node.name, False], "async_runs": running[node.name, True]}
+        if "problems" in details:
+            details["problems"] = details["problems"] | {"invalid_entries": []}
+        set_committed_value(node, "details", details)
+
+
+def visible_depths(actor: actors.Actor | None, depths: Mapping[str, int | None]) -> dict[str, int | None]:
+    """Return None instead of the depth of each queue that may hold the messages of other teams."""
+    return {name: depth if actor is None or actor.can_see(name, {}) else None for name, depth in depths.items()}
 
 
 def draining_runs(session: Session, workers: Sequence[Node]) -> list[Run]:

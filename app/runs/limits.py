@@ -12,7 +12,7 @@ second are sent ahead, and late starts delay the next ones.
 """
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -76,10 +76,36 @@ class Usage:
     """When the run that has waited longest began to wait."""
 
 
-@shards.reads_everywhere
 def usage(session: Session) -> list[Usage]:
-    """Return all limits by name."""
-    return [Usage(**row) for row in session.execute(_READ_USAGE).mappings()]
+    """Return all limits by name, with the runs that the actor may see."""
+    counts = defaultdict(list)
+    for rows in shards.ask_each(session, _count_runs):
+        for row in rows:
+            counts[row.limit].append(row)
+    with shards.everywhere(session):
+        limits = session.execute(_READ_SETTINGS).all()
+    return [
+        Usage(
+            **limit._asdict(),
+            running=sum(row.running for row in counts[limit.name]),
+            waiting=sum(row.waiting for row in counts[limit.name]),
+            waiting_since=min((row.since for row in counts[limit.name] if row.since), default=None),
+        )
+        for limit in limits
+    ]
+
+
+def _count_runs(session: Session) -> Sequence[Any]:
+    is_waiting = run_conditions.waits_for(Wait.LIMIT)
+    has_place = text("\"limit\" IS NOT NULL AND waits_for IS NULL AND finished_at IS NULL AND state <> 'retrying'")
+    query = select(
+        Run.limit,
+        func.count().filter(Run.waits_for.is_(None)).label("running"),
+        func.count().filter(is_waiting).label("waiting"),
+        func.min(func.coalesce(Run.published_at, Run.fired_at)).filter(is_waiting).label("since"),
+    ).group_by(Run.limit)
+    # two queries, because each condition has its own index
+    return [*session.execute(query.where(has_place)), *session.execute(query.where(is_waiting))]
 
 
 def save(session: Session, now: datetime, name: str, fields: Mapping[str, Any]) -> bool:
@@ -413,21 +439,7 @@ _SET_NEXT_START = text(f"""
     UPDATE limits SET next_at = greatest(:time, CASE WHEN NOT {_IS_TOO_FAR} THEN next_at END) WHERE name = :limit
 """)  # noqa: S608 - constants
 
-_READ_USAGE = text("""
-    SELECT name, concurrency, per_second, nullif(greatest(paused_until, now()), now()) AS paused_until,
-        coalesce(occupied.runs, 0) AS running, coalesce(waiting.runs, 0) AS waiting, waiting.since AS waiting_since
-    FROM limits
-    LEFT JOIN (
-        SELECT "limit" AS name, count(*) AS runs
-        FROM runs
-        WHERE "limit" IS NOT NULL AND waits_for IS NULL AND finished_at IS NULL AND state <> 'retrying'
-        GROUP BY "limit"
-    ) AS occupied USING (name)
-    LEFT JOIN (
-        SELECT "limit" AS name, count(*) AS runs, min(coalesce(published_at, fired_at)) AS since
-        FROM runs
-        WHERE waits_for = 'limit'
-        GROUP BY "limit"
-    ) AS waiting USING (name)
-    ORDER BY name
+_READ_SETTINGS = text("""
+    SELECT name, concurrency, per_second, nullif(greatest(paused_until, now()), now()) AS paused_until
+    FROM limits ORDER BY name
 """)

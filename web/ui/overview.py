@@ -11,18 +11,19 @@ from zoneinfo import ZoneInfo
 import flask
 from sqlalchemy.orm import Session
 
-from app import forecast, queries
+from app import errors, forecast, queries
 from app.enums import Health, RunState, TaskState
 from app.json_values import format_time
 from app.monitoring import nodes
 from app.monitoring.statistics import durations, rollups
-from app.queries import obstacles
+from app.queries import obstacles, visible_runs
 from app.queries.incidents import AffectedTasks
 from app.runs import limits
 from app.tasks.calendars import calendars
 from app.tasks.system import diagnosis
 from app.tasks.system.problems import Problem
 from web.access import auth
+from web.incoming import lists
 from web.ui import charts, incidents, overview_rows, rendering
 from web.ui.filters import count
 from web.ui.rendering import blp, page
@@ -74,8 +75,9 @@ def overview() -> flask.Response:
     with auth.reading() as session:
         tasks = _tasks(session, now)
         rows = _rows(session, system["found"], tasks.pop("problems"))
-        figures = rollups.punctuality(session, now, period.mark * period.marks)
-        volumes = rollups.volumes(session, marks[0], period.step, math.ceil((end - marks[0]) / period.step))
+    steps = {"start": marks[0], "step": period.step, "count": math.ceil((end - marks[0]) / period.step)}
+    figures, volumes = _figures(now, period.mark * period.marks, steps)
+    link = partial(_runs_of, step=period.step, address=flask.url_for("ui.all_runs"))
     flask.g.incidents = sum(tasks["affected"].values()) + tasks["system_problems"]
     return page(
         "overview",
@@ -85,11 +87,25 @@ def overview() -> flask.Response:
         rows=rows,
         max_rows=MAX_ROWS,
         figures=figures,
-        chart=charts.volumes(volumes, zone, partial(_runs_of, step=period.step, address=flask.url_for("ui.all_runs"))),
+        chart=charts.volumes(volumes, zone, link) if volumes else None,
         marks=[_label(mark.astimezone(zone), period) for mark in marks],
         period=period,
         periods=PERIODS,
     )
+
+
+def _figures(
+    now: datetime, period: timedelta, steps: Mapping[str, Any]
+) -> tuple[rollups.Punctuality | None, list[rollups.Volume]]:
+    """Return the figures and the bars of a period, or none if a restricted key has too many runs to count."""
+    actor = auth.actor()
+    if actor and actor.is_restricted:
+        try:
+            return lists.read(visible_runs.figures, {"now": now, "period": period, **steps}, lists.PERIOD)
+        except (errors.TimedOut, errors.RateLimited):
+            return None, []
+    with auth.reading() as session:
+        return rollups.punctuality(session, now, period), rollups.volumes(session, **steps)
 
 
 def _system(session: Session, now: datetime) -> dict[str, Any]:

@@ -123,13 +123,18 @@ class Volume:
 def punctuality(session: Session, now: datetime, period: timedelta) -> Punctuality:
     """Return how many runs started on time in the last minutes. `period` consists of whole minutes and ends now."""
     sums = db.execute(session, _SUM_MINUTES, {"after": now - period, "until": now}).one()
-    runs = sums.started + sums.late
+    return summarize(sums._asdict(), sums.worst)
+
+
+def summarize(sums: Mapping[str, int], worst: timedelta | None) -> Punctuality:
+    """Return the punctuality of runs with these COUNTS."""
+    runs = sums["started"] + sums["late"]
     return Punctuality(
         runs=runs,
-        on_time=sums.on_time,
-        share=sums.on_time / runs if runs else None,
-        states={name: getattr(sums, name) for name in STATES},
-        worst=sums.worst,
+        on_time=sums["on_time"],
+        share=sums["on_time"] / runs if runs else None,
+        states={name: sums[name] for name in STATES},
+        worst=worst,
     )
 
 

@@ -33,6 +33,8 @@ def show() -> dict[str, Any]:
             machines = {queue: machines.get(queue, []) for queue in actor.queues}
     # after the transaction, because it calls the broker
     depths = celery_app.depths(queue.name for queue in cluster_.queues)
+    found = diagnosis.with_broker(found, depths)
+    depths = queries.visible_depths(actor, depths)
     return {
         "beats": [_beat(node, cluster_.now) for node in cluster_.beats],
         "workers": [_node(node, cluster_.now) for node in cluster_.workers],
@@ -43,7 +45,7 @@ def show() -> dict[str, Any]:
         ],
         "shards": [summary._asdict() for summary in availability.summaries()],
         "deletions_held_for": round(held_for.total_seconds()),
-        "obstacles": diagnosis.with_broker(found, depths),
+        "obstacles": found,
         "problems": {
             "paused_tasks": [_task(task) for task in cluster_.paused_tasks],
             "undeclared_queues": _problems(cluster_.beats, "undeclared_queues"),

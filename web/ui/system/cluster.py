@@ -40,6 +40,7 @@ def cluster() -> flask.Response:
         outlook = forecast.stored(session)
     depths = celery_app.depths(queue.name for queue in cluster_.queues)  # after the transaction: it calls the broker
     found = diagnosis.with_broker(found, depths)
+    depths = queries.visible_depths(auth.actor(), depths)
     return page(
         "cluster",
         found=found,
@@ -62,11 +63,12 @@ def _tiles(cluster_: Cluster, depths: Mapping[str, int | None], found: Sequence[
     """Return a tile for each part, with its worst problem. The database and the tasks have one only with a problem."""
     beats = sum(nodes.is_present(node, cluster_.now) for node in cluster_.beats)
     waiting = sum(queue.waiting for queue in cluster_.queues)
+    known = [depth for depth in depths.values() if depth is not None]
     working = [
         Tile(Part.BEATS, "ok", f"{beats} running", "Tasks are scheduled"),
         _workers(cluster_),
         Tile(Part.QUEUES, "ok", "Keeping up", f"{count(waiting, 'run')} waiting"),
-        Tile(Part.BROKER, "ok", "Connected", count(sum(depth or 0 for depth in depths.values()), "message")),
+        Tile(Part.BROKER, "ok", "Connected", count(sum(known), "message") if known else "Delivers the runs"),
         Tile(Part.REDIS, "ok", "In use", "Holds the schedule"),
     ]
     tiles = {tile.name: tile for tile in working}
