@@ -78,12 +78,14 @@ class Usage:
 
 def usage(session: Session) -> list[Usage]:
     """Return all limits by name, with the runs that the actor may see."""
+    with shards.everywhere(session):
+        limits = session.execute(_READ_SETTINGS).all()
+    if not limits:
+        return []
     counts = defaultdict(list)
     for rows in shards.ask_each(session, _count_runs):
         for row in rows:
             counts[row.limit].append(row)
-    with shards.everywhere(session):
-        limits = session.execute(_READ_SETTINGS).all()
     return [
         Usage(
             **limit._asdict(),

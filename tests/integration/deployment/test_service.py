@@ -75,8 +75,7 @@ def test_install_writes_the_files_of_the_dry_run_and_starts_them(service, folder
     printed = service("install", "--dry-run", "--keep", "5")
     assert content(tmp_path) == before
 
-    printed = service("install", "--keep", "5")
-    assert f"respond /metrics 404\n      reverse_proxy 127.0.0.1:{service.port}" in printed
+    assert f"respond /metrics 404\n      reverse_proxy 127.0.0.1:{service.port}" in service("install", "--keep", "5")
     for name in units.NAMES:
         assert f"# {folder / name}\n{(folder / name).read_text()}" in printed
     assert [f"systemctl {line}" for line in calls(folder)] == printed.partition("# Commands\n")[2].splitlines()

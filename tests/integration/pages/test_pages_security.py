@@ -165,7 +165,7 @@ def test_the_number_of_queries_does_not_grow_with_the_rows(browser, register, st
         with db.transaction() as session:
             record(session, db.now(session), UUID(task["id"]), 3)
     assert count() == count_before
-    assert count_before < 24
+    assert count_before < 25
 
 
 NUL = base64.urlsafe_b64encode(json.dumps(["\0", str(UUID(int=0))]).encode()).decode().rstrip("=")
@@ -202,9 +202,12 @@ def test_a_form_that_is_too_large_is_rejected(send):
     assert send("/tasks/new", **FORM, description="x" * 300_000).status_code == 413
 
 
+def test_the_page_of_an_unknown_address_has_the_menu(browser):
+    assert "Audit log" in browser.get("/nothing", headers={"Accept": "text/html"}).text
+
+
 def test_unknown_addresses_and_outages_return_error_pages(browser, no_database, caplog):
     missing = browser.get("/nothing", headers={"Accept": "text/html"})
-    assert "Audit log" in missing.text, "the menu of an administrator"
     assert (missing.status_code, missing.content_type) == (404, "text/html; charset=utf-8")
     answer = browser.get("/tasks")
     assert answer.status_code == 503

@@ -55,7 +55,9 @@ ALLOWED = (
     # Reads runs until the page is full. Causes are stored with incidents, not with runs.
     ["GET /runs?cause=*"],
     # Reads the recent failures. These pages count failures, and more runs mean more failures.
-    ["GET /runs?state=failed", "GET /incidents?state=resolved", "GET / with the key of a team"],
+    ["GET /runs?state=failed", "GET /incidents?state=resolved"],
+    # Reads the runs of the period, for at most a second. Rollups do not separate teams.
+    ["GET / with the key of a team"],
     # Reads the runs or incidents of other tasks too, until the page is full. Runs and incidents have no labels, so each
     # row requires a lookup of its task.
     [

@@ -4,7 +4,8 @@ import difflib
 import re
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import Engine, event, text
+from support.callers import KEY
 from support.routes import address_of, all_routes, sign_in
 
 from app import db
@@ -76,3 +77,39 @@ def test_the_work_of_another_team_changes_no_page_of_a_restricted_key(system, ap
     for address, page in read_all(app, client, subject).items():
         changes += difflib.unified_diff(before[address].splitlines(), page.splitlines(), address, n=0)
     assert not changes, "\n".join(changes)
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_a_restricted_key_that_sees_all_tasks_gets_the_figures_of_an_administrator(system, app):
+    system.call("PUT", "/limits/crm", json={"concurrency": 1})
+    for shard in (0, 1):
+        system.create(shard, **OURS)
+        system.create(shard, target="debug.fail", retry={"max_attempts": 1}, **OURS)
+    system.run_for(6)
+    client = sign_in(app, system.post("/keys", name="team", role="viewer", labels=OURS["labels"])["key"])
+    for period in ("1h", "24h", "7d"):
+        pages = [each.get(f"/?period={period}").text for each in (client, sign_in(app, KEY))]
+        ours, of_all = (re.findall(r"Started on time.*|Succeeded.*|\d+ runs?, \d+ failed", page) for page in pages)
+        assert ours == of_all
+        assert "4 runs, 2 failed" in ours
+    for shard in (0, 1, 1):
+        system.create(shard, **OURS)
+    system.tick()
+    [limit] = client.get("/api/v1/limits").json["items"]
+    assert (limit["running"], limit["waiting"]) == (1, 2)
+
+
+@pytest.mark.real_timeouts
+def test_the_overview_opens_although_the_runs_of_a_restricted_key_take_too_long_to_count(system, app):
+    system.create(labels=OURS["labels"])
+    client = sign_in(app, system.post("/keys", name="team", role="viewer", labels=OURS["labels"])["key"])
+
+    def delay(_connection, _cursor, statement, parameters, *_):
+        return ("SELECT pg_sleep(5)", {}) if "is_in_period" in statement else (statement, parameters)
+
+    event.listen(Engine, "before_cursor_execute", delay, retval=True)
+    try:
+        page = client.get("/").text
+    finally:
+        event.remove(Engine, "before_cursor_execute", delay)
+    assert ("Choose a shorter period" in page, "Up next" in page) == (True, True)
