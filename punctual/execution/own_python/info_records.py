@@ -16,7 +16,7 @@ FORWARDING_HANDLERS = (logging.handlers.QueueHandler, logging.handlers.MemoryHan
 
 
 class _DefaultLevel(int):
-    """Equals WARNING, but can be told from a WARNING that the project has chosen."""
+    """Equals WARNING, but is another object than a WARNING that the project has chosen."""
 
     def __reduce__(self) -> tuple[type[int], tuple[int]]:
         return int, (int(self),)
