@@ -3,7 +3,8 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from itertools import count
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -11,7 +12,8 @@ from punctual.text.masks import MASK, SECRET, mask, mask_text
 
 __all__ = ["MASK", "SECRET", "mask", "mask_text"]
 
-Masks = Counter[tuple[str, str]]
+Masks = Counter[str]
+"""The number of masks by the word before them, such as `token=`."""
 
 MASKED_MESSAGE = f"{MASK} hides a secret. Replace it with the actual value."
 
@@ -24,8 +26,10 @@ MAX_BRIEF = 300
 MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
 
 _STAND_IN = "standIn4aMask"
-_MASK_IN_PLACE = re.compile(r"(?:\b\w++\W{0,8}?)?\*\*\*(?=([\w*/]?))")
-"""A mask in the text of JSON, with the word before it, and the next character if that continues a word or path."""
+_INNER_MASK = re.compile(r"(?<!\*)\*\*\*(?![\w*])(?:(?<=/\*\*\*)|(?!/))")
+"""Asterisks that do not continue as a word, or as an expression such as `s/token=.*/token=***/`."""
+
+_WORD_BEFORE = re.compile(rf"(?<!\w)(\w{{0,40}}?\W{{0,8}}){_STAND_IN}(\d++)x")
 
 
 def brief(message: str) -> str:
@@ -61,22 +65,22 @@ def inner_masks(value: Any) -> Masks:
     """Count the masks at which `mask` would hide a secret inside of a text or command line, such as `token=***`."""
     if MASK not in str(value):
         return Counter()
-    return _masks(mask(_filled(value))) & _masks(value)
+    filled = _fill(value, "", count())
+    visible = set(re.findall(rf"{_STAND_IN}(\d++)x", json.dumps(mask(filled))))
+    return Counter(word for word, number in _WORD_BEFORE.findall(json.dumps(filled)) if number not in visible)
 
 
-def _filled(value: Any, name: str = "") -> Any:
-    """Put a secret in the place of each inner mask, and leave out the values that are masked as a whole."""
+def _fill(value: Any, name: str, numbers: Iterator[int]) -> Any:
+    """Put a numbered secret in the place of each inner mask, and leave out the values that are masked as a whole."""
     if name and mask(value, name) == MASK:
         return None
     if isinstance(value, Mapping):
-        return {key: _filled(inner, str(key)) for key, inner in value.items()}
+        return {key: _fill(inner, str(key), numbers) for key, inner in value.items()}
     if isinstance(value, list | tuple):
-        return [_filled(inner) for inner in value]
-    return value.replace(MASK, _STAND_IN) if isinstance(value, str) else value
-
-
-def _masks(value: Any) -> Masks:
-    return Counter((found[0], found[1]) for found in _MASK_IN_PLACE.finditer(json.dumps(value)))
+        return [_fill(inner, "", numbers) for inner in value]
+    if isinstance(value, str):
+        return _INNER_MASK.sub(lambda _: f"{_STAND_IN}{next(numbers)}x", value)
+    return value
 
 
 def contains_inner_mask(value: Any) -> bool:

@@ -110,7 +110,7 @@ def mask(text: str, length: int | None = None) -> str:
 
 
 def mask_result(text: str, length: int | None = None) -> str:
-    """Mask the secrets of tasks and the API keys in a result or a response."""
+    """Mask the secrets of tasks, and those of Punctual that a job can read, in a result or a response."""
     return searches().data.mask(text, length)
 
 
@@ -122,7 +122,7 @@ def searches() -> Searches:
 def read_all() -> Searches:
     """Read the secrets again, because the environment has changed."""
     config, environ = settings.load(), settings.start_environment()
-    in_results = own_secrets.api_keys(config, environ)
+    in_results = own_secrets.in_results(config, environ)
     for value in config.PUNCTUAL_SECRET_NAME.values():
         in_results.update(parts.find(value.get_secret_value()))
     found = Searches(in_results, own_secrets.find(config, environ))

@@ -20,6 +20,9 @@ CLIENT_SECRETS = ("PUNCTUAL_KEY", "PUNCTUAL_BROKER_URL")
 
 FLOWER_LOGINS = "FLOWER_BASIC_AUTH"
 
+COMMON_NAMES = (*variables.PREFERRED_NAMES, "PGPASSWORD")
+"""The variables that a project may share with Punctual, so jobs inherit them."""
+
 SERVER_SCHEMES = (
     *formats.DATABASE_SCHEMES,
     *formats.BROKER_SCHEMES,
@@ -78,11 +81,12 @@ def find(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
     return found
 
 
-def api_keys(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
-    """Return the keys of Punctual's API that a job can read. They would give a viewer of its result more rights."""
-    values = _texts((config.PUNCTUAL_ADMIN_KEY, config.PUNCTUAL_ADMIN_KEY_FALLBACK))
-    values += _read(environ, "PUNCTUAL_KEY") + _read(os.environ, "PUNCTUAL_KEY")
-    return {secret for value in values for secret in _of_value(value)}
+def in_results(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
+    """Return the API keys, and the own secrets that jobs inherit. They would give a result's viewer more rights."""
+    keys = _texts((config.PUNCTUAL_ADMIN_KEY, config.PUNCTUAL_ADMIN_KEY_FALLBACK))
+    keys += _read(environ, *CLIENT_SECRETS) + _read(os.environ, *CLIENT_SECRETS)
+    inherited = {secret for value in _read(environ, *COMMON_NAMES) for secret in _of_value(value)}
+    return {secret for value in keys for secret in _of_value(value)} | (inherited & find(config, environ))
 
 
 def _texts(value: object) -> list[str]:

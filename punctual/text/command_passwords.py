@@ -6,7 +6,8 @@ from collections.abc import Iterator
 _QUOTED = r"""'[^'\n]*+'?|"(?>(?:\\.|[^"\\\n])*)"?|\\"[^"\n]*+"?"""
 
 PLAIN = (
-    r"""(?:[^\s;&|<>'"`\\]|\\(?![\s"']|n[\w.-]{1,40}+[=:])|[;&|<>'"`]{1,3}+(?=[\w!#%*+@^])(?![\w .%\[\]-]{1,40}+=))"""
+    r"""(?:[^\s;&|<>'"`\\]|\\(?![\s"']|n[\w.-]{1,40}+[=:])"""
+    r"""|[;&|<>'"`]{1,3}+(?=[\w!#%*+@^])(?![A-Za-z_][\w .%\[\]-]{0,40}+=))"""
 )
 """A character of an unquoted value. A password may contain the shell's operators, unless another field follows them."""
 

@@ -12,11 +12,11 @@ SCHEMES = r"(?i:(?:Bearer|Basic|Token|ApiKey|Bot)\s++)"
 _STAND_IN = re.compile(rf"""b?["']?{SCHEMES}?(?:\*\*\*|\{{\{{[\w:. -]++\}}\}})|["']?(?:\*++…?|…|)["',.)}}\]]*+$""")
 _SETTING = re.compile(
     r"""["']?(?:stdin|yes|no|on|off|(?i:true|false|none|null)|\S+\.(?:pem|key|json|txt)|(?:file|env|fd):[\w./-]++"""
-    r"""|expired|invalid|missing|required|refreshed|rejected|revoked)["',.)}\]]*+$"""
+    r"""|expired|invalid|missing|required|refreshed|rejected|revoked|failed|declined)["',.)}\]]*+$"""
 )
 _PATH = re.compile(r"""["']?(?:~|\.\.?|/[A-Za-z][a-z]++)(?:/[\w./-]*+)?["',]*+$""")
 _VARIABLE = re.compile(
-    rf"""(?:\\?")?'?{SCHEMES}?(?:\$\{{\w++[}}:]|\$\([a-z/<][a-z/.]*+[ )]?(?!\w)|\$\([a-z/<][\w/.]*+ |`[a-z/]++(?:[ `]|$)"""
+    rf"""(?:\\?")?'?{SCHEMES}?(?:\$\{{\w++[}}:]|(?:\$\(|`)[a-z/<][a-z/._-]*+(?:[ )`]|$)"""
     r"""|\$(?:[A-Z_][A-Z\d_]*+|[a-z_]++|\d)(?:[\s"'\\/,)]|$))"""
 )
 _CODE = re.compile(r"""[a-z_.]{3,}+[(\[](?:["']|[a-z_.]*+[)\]]*+,?$)|(?:self|settings|config|args)\.\w++[,)]*+$""")

@@ -54,7 +54,7 @@ def _is_secret(name: str, value: Any) -> bool:
     if value in (None, "", False, True) or (isinstance(value, str) and REFERENCE.fullmatch(value)):
         return False
     if isinstance(value, Mapping | list | tuple):
-        return secret_names.is_secret_name(name)
+        return SECRET.search(name) is not None
     return secret_names.is_secret(name, str(value)[: harmless_values.MAX_JUDGED])
 
 

@@ -33,7 +33,7 @@ _HEADER_VALUES = {
         "": rf"""(?:[A-Za-z-]{{2,24}}+ (?=\S*?[\d=_.A-Z]))?(?>{PLAIN}+)"?(?>(?:[;,] [\w.-]++="?(?>{PLAIN}+)"?)*)""",
     }.items()
 }
-"""The value of a header, by the quote before the header. Without one, it may have an unknown scheme, or several pairs."""
+"""The value of a header, by the quote before the header. Without one, it may have a scheme, or several pairs."""
 
 _OPTION = re.compile("-(?!p(?!ass|w|rivate|roxy))")
 """The start of an option's name. In `-pMySecret`, the rest is a password."""
@@ -43,7 +43,7 @@ _GENERATED = re.compile(r"(?=.*[A-Za-z])(?=.*[\d!#%*+@^]).{6,}")
 
 _END_OF_LINE = re.compile(r"[ \t\r]*+(?:\n|\Z)")
 _STRING = (
-    r"""b?(?:"(?P<double>(?>(?:\\.|\n |[^"\\\n])*))"?|'(?P<single>(?>(?:\\.|[^'\\\n])*))'?"""
+    r"""[bu]?(?:"(?P<double>(?>(?:\\.|\n |[^"\\\n])*))"?|'(?P<single>(?>(?:\\.|[^'\\\n])*))'?"""
     r"""|\\++["'](?P<escaped>(?>(?:[^\\"'\n]|\\++(?!["']))*))(?:\\++["'])?)"""
 )
 _FIELD_VALUE = re.compile(
@@ -118,8 +118,8 @@ def _is_assigned(before: str, name: str, sign: re.Match[str], found: re.Match[st
         return value not in {f"{name},", f"{name})"}  # a call in a traceback
     is_about_secret = secret_names.ends_with_secret(name) and not before.endswith("nexpected ")
     if sign["all"].isspace() and _OPTION.match(name):
-        return value[0] != "-" and (is_about_secret or is_random)
-    if sign["sign"] in {":", "=", "=>"} and sign["after"] and is_about_secret:
+        return is_random or (is_about_secret and value[0] != "-")
+    if sign["sign"] in {":", "=", "=>"} and (sign["after"] or value[0] in "'\"") and is_about_secret:
         begins_line = f"\n{before}".rstrip(" \t-").endswith("\n")
         if value[0] in "'\"" or (begins_line and _END_OF_LINE.match(found.string, found.end())):
             return True

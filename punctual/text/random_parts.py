@@ -11,7 +11,8 @@ _WORD = re.compile(r"[A-Z]{0,5}+[a-z]{0,19}+(?>(?:[A-Z][a-z]{2,15}+)*)[A-Z]{0,15
 
 _HEX = re.compile(r"(?=.*\d)(?=.*[a-f])[\da-f]{8,}", re.IGNORECASE)
 _URL = re.compile(
-    r"""(?:https?://[^\s/?"'<>]*+|with url: |(?<![^\s"'])(?:localhost|[a-z\d-]++(?>(?:\.[a-z\d-]++)+))(?::\d++)?(?=/))"""
+    r"""(?:https?://[^\s/?"'<>]*+|with url: """
+    r"""|(?<![^\s"'])(?:localhost|[a-z\d-]++(?>(?:\.[a-z\d-]++)+))(?::\d++)?(?=/))"""
     r"""(?P<rest>[^\s"'<>|`]*+)"""
 )
 """A web address, also as curl accepts it without a scheme, and as `requests` quotes it without a host."""

@@ -22,14 +22,15 @@ _ENDING = re.compile(
     re.IGNORECASE,
 )
 _REFERENCE = re.compile(
-    r"^-*(?:no|skip|ask)-|(?:[_.-]|(?<=[a-z])(?=[A-Z]))(?i:file|path|dir|fd|stdin|name|type|jar|command|days|ttl|length)$"
-    r"|(?i:tokenizer)"
+    r"^-*(?:no|skip|ask)-|(?i:^www-|tokenizer)"
+    r"|(?:[_.-]|(?<=[a-z])(?=[A-Z]))(?i:file|path|dir|fd|stdin|name|type|jar|command|days|ttl|length)$"
 )
 """A name that only refers to a secret, such as `--password-file`."""
 
 _OTHER_KEY = re.compile(
     r"(?i)(?<!cache)(?<!sort)(?<!object)(?<!primary)(?<!partition)(?<!idempotency)(?:[_.]key|(?-i:(?<=[a-z])Key))$"
 )
+"""A name whose value may be a secret, but also a column or the name of a file."""
 
 _COUNTED = re.compile(
     r"(?i:(?:ord|ation)?(?:s|[_.-]?(?:count|total|errors|failures|resets|usage|limit))|(?:at)?ed)(?![a-z])"
@@ -49,16 +50,18 @@ _PASSES = re.compile(r"(?:^pass=\d{1,5}|[_.-]pass=\d\d?)\W*$", re.IGNORECASE)
 
 def is_secret(name: str, value: str) -> bool:
     """Return whether a value looks secret under its name."""
-    if not is_secret_name(name):
-        if not _OTHER_KEY.search(name) or len(value) < random_parts.MIN_LENGTH:
+    if not _is_secret_name(name):
+        if len(value) < random_parts.MIN_LENGTH or not (_OTHER_KEY.search(name) or SECRET.search(name)):
             return False
         is_word, is_random = not re.search("[/.]", value), random_parts.is_random(value)
-        return (is_word or is_random) if name.isupper() else (is_word and is_random)
+        if name.endswith("_KEY"):
+            return is_word or is_random
+        return is_word and is_random
     return not (is_counted(name) and _FIGURE.match(value)) and not _PASSES.search(f"{name}={value}")
 
 
 @lru_cache(maxsize=1024)
-def is_secret_name(name: str) -> bool:
+def _is_secret_name(name: str) -> bool:
     return bool(SECRET.search(name)) and not _REFERENCE.search(name)
 
 

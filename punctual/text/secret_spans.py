@@ -18,9 +18,8 @@ _LOGIN = re.compile(
 """The login of a URL. A password may have @ or /, and a shortened text ends with …"""
 
 _HOOK = re.compile(
-    r"(?:(?<![\w./-])hooks?\.[\w.-]++/[\w-]++/|//hooks?\.[\w.-]++/[\w-]++/|/services/(?=T\w++/B\w++/)"
-    r"|/api/(?:v\d++/)?webhooks/(?=\d{17})|discord\.com/api/webhooks/|api\.telegram\.org/bot|/bot(?=\d++:))"
-    r"(?P<value>[\w:/-]++)"
+    r"(?:(?<![\w.-])hooks?\.[\w.-]++/[\w-]++/|discord\.com/api/webhooks/|api\.telegram\.org/bot"
+    r"|/services/T\w++/B\w++/|/api/webhooks/\d{17,}+/|/bot\d++:)(?P<value>[\w:/-]++)"
 )
 """The secret path of a chat service. Errors often quote it without its host."""
 

@@ -122,7 +122,7 @@ def test_causes_figures_ids_and_references_stay(text):
             "SENDGRID_KEY=SG.Zq81mWv03L.pXa7 send --account-key Zq81mW/v03LpXa7",
             "SENDGRID_KEY=*** send --account-key ***",
         ),
-        ("url: /services/T0/B0/abc (host hooks.slack.com)", "url: /services/*** (host hooks.slack.com)"),
+        ("url: /services/T0/B0/abc (host hooks.slack.com)", "url: /services/T0/B0/*** (host hooks.slack.com)"),
         ("{'credentials': {'a': '}', 'b': [1]}, 'error': 'full'}", "{'credentials': '***', 'error': 'full'}"),
         ("{'credentials': {'a': 'cut he", "{'credentials': '***'"),
         ('{"token": 1234}', '{"token": "***"}'),

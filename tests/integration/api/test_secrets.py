@@ -178,7 +178,7 @@ def test_an_export_contains_no_secrets_and_importing_it_changes_none(calling, cl
         {"args": ["mysql", f"-p{SECRET}", {"password": SECRET}]},
         {"kwargs": {"argv": ["curl", "-u", f"{SECRET}:", "https://example.com"]}},
         {"kwargs": {"code": f"connect(host='db', password='{SECRET}')"}},
-        {"notify": {"webhook": f"https://[2001:db8::1]:8443/{SECRET}"}},
+        {"notify": {"webhook": f"https://[2606:4700::1]:8443/{SECRET}"}},
     ],
 )
 def test_only_its_own_task_fills_the_mask_of_an_export(client, punctual, register, tmp_path, fields):
