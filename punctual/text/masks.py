@@ -95,7 +95,7 @@ def _replace(text: str, spans: Iterable[Span]) -> str:
     pieces = []
     copied = 0
     for start, end, quote in spans:
-        if start >= copied:
+        if start > copied or not pieces:  # adjacent secrets share a mask
             pieces += [text[copied:start], quote, MASK, quote]
         copied = max(copied, end)
     return "".join(pieces) + text[copied:]

@@ -119,7 +119,7 @@ def _is_assigned(before: str, name: str, sign: re.Match[str], found: re.Match[st
     is_about_secret = secret_names.ends_with_secret(name) and not before.endswith("nexpected ")
     if sign["all"].isspace() and _OPTION.match(name):
         return is_random or (is_about_secret and value[0] != "-")
-    if sign["sign"] in {":", "=", "=>"} and (sign["after"] or value[0] in "'\"") and is_about_secret:
+    if sign["sign"] in {":", "=", "=>"} and (sign["after"] or is_random) and is_about_secret:
         begins_line = f"\n{before}".rstrip(" \t-").endswith("\n")
         if value[0] in "'\"" or (begins_line and _END_OF_LINE.match(found.string, found.end())):
             return True
