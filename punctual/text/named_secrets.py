@@ -114,8 +114,8 @@ def _is_assigned(before: str, name: str, sign: re.Match[str], found: re.Match[st
     if name.startswith("-") and name.endswith("-key") and not re.search("api|secret|access", name):
         is_long = len(value) >= random_parts.MIN_LENGTH and "/" not in value  # unlike `sort --key=2`
         return value[0] != "-" and (is_long or is_random)
-    if sign["all"] == "=":
-        return value not in {f"{name},", f"{name})"}  # a call in a traceback
+    if sign["all"].startswith("=") and sign["sign"] == "=":  # unlike an empty variable, or a call in a traceback
+        return not sign["after"] and value not in {f"{name},", f"{name})"}
     is_about_secret = secret_names.ends_with_secret(name) and not before.endswith("nexpected ")
     if sign["all"].isspace() and _OPTION.match(name):
         return is_random or (is_about_secret and value[0] != "-")

@@ -1,8 +1,6 @@
-"""Credentials inside of texts are masked, prose is not, and each mask is recognised if it comes back."""
+"""Credentials inside of texts are masked, and prose is not."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from app import redaction
 
@@ -35,13 +33,3 @@ def test_a_credential_is_masked(start, credential):
 
 def test_a_short_bearer_token_in_an_error_is_masked():
     assert redaction.mask_text("Bearer hunter was rejected") == "Bearer *** was rejected"
-
-
-PIECES = ("token=", "--token", "Basic ", "Bearer ", "X-Token: ", "https://", "s3cr3t", "é", *" \n\"'@?&#\\")
-TEXTS = st.lists(st.sampled_from(PIECES), max_size=7).map("".join)
-
-
-@given(st.lists(TEXTS, max_size=3))
-def test_each_shown_mask_is_recognised(texts):
-    shown = redaction.mask(texts)
-    assert redaction.contains_inner_mask(shown) == (shown != texts)

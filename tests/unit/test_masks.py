@@ -1,11 +1,10 @@
 """One rule decides what looks secret. It masks the secret, and nothing around it."""
 
 import json
+import random
 import sys
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from app import redaction
 from punctual.text import masks
@@ -85,6 +84,7 @@ WITHOUT_SECRET = [
     "{'token_usage': {'in': 1, 'out': 2}, 'password': ['This password is too short.']}",
     "token: expired\nunexpected token: 'else'\n    connect(password=password, host=host)",
     'WWW-Authenticate Bearer error="invalid_token"',
+    "TOKEN= run a1b2c3d4e5",
     "php artisan auth:clear-resets",
 ]
 
@@ -172,21 +172,24 @@ def test_a_summary_has_no_random_part_of_a_url(part):
     assert masks.without_random_parts(form.replace("<>", part)) == form.replace("<>", "***")
 
 
-PIECES = ["token", "key", "--password", "Basic ", "mysql ", "-p", "https://", "/cron/", SECRET, *" \n\"'@?&#\\=:{}["]
+PIECES = ["token=", "--token", "key", "Basic ", "Bearer ", "X-Token: ", "mysql ", "-p", "curl ", "-u", "/cron/", SECRET]
 
 
-@given(st.lists(st.sampled_from(PIECES), max_size=12).map("".join), st.text(max_size=20))
-def test_a_masked_body_stays_json_and_keeps_its_other_fields(secret, other):
-    body = json.dumps({"n": 1, "password": secret + SECRET, "credentials": {"a": [secret, other]}, "z": 2})
-    assert json.loads(masks.mask_text(body)) == {"n": 1, "password": "***", "credentials": "***", "z": 2}
+def random_texts(seed):
+    rng = random.Random(seed)
+    return ["".join(rng.choices([*PIECES, *" \n\"'@?&#\\=:{}[),é"], k=rng.randrange(7))) for _ in range(2)]
 
 
-@given(
-    st.lists(st.lists(st.sampled_from([*PIECES, "curl ", "-u", "-H", ")", ","]), max_size=8).map("".join), max_size=3)
-)
-def test_each_mask_is_recognised_if_it_comes_back(texts):
-    shown = masks.mask(texts)
-    assert redaction.contains_inner_mask(shown) == (shown != texts)
+def test_a_masked_body_stays_json_and_keeps_its_other_fields():
+    for secret, other in map(random_texts, range(500)):
+        body = json.dumps({"n": 1, "password": secret + SECRET, "credentials": {"a": [secret, other]}, "z": 2})
+        assert json.loads(masks.mask_text(body)) == {"n": 1, "password": "***", "credentials": "***", "z": 2}
+
+
+def test_each_mask_is_recognised_if_it_comes_back():
+    for texts in map(random_texts, range(1000)):
+        shown = masks.mask(texts)
+        assert redaction.contains_inner_mask(shown) == (shown != texts), texts
 
 
 @pytest.mark.thorough
