@@ -40,6 +40,17 @@ def brief(message: str) -> str:
     return line
 
 
+def hidden_parts(real: str, shown: str) -> list[str]:
+    """Return the parts of a text that its masks hide."""
+    first, *others = shown.split(MASK)
+    rest = real.removeprefix(first).removesuffix(others[-1])
+    parts = []
+    for piece in others[:-1]:
+        part, _, rest = rest.partition(piece or MASK)
+        parts.append(part)
+    return [*parts, rest]
+
+
 def mask_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a task, or of a change to it, with masked arguments, headers and webhook."""
     shown = {name: mask(value) if name in FIELDS else value for name, value in fields.items()}

@@ -11,7 +11,9 @@ PLAIN = (
 )
 """A character of an unquoted value. A password may contain the shell's operators, unless another field follows them."""
 
-VALUE = rf"""(?P<value>b?(?:{_QUOTED})(?>(?:\\?'(?:{_QUOTED}))*)(?:\w(?<![^'"]\w)(?>{PLAIN}*))?|(?>{PLAIN}+))"""
+_CLOSING_QUOTE = r"""["'][\]},)]++(?!\S)"""
+
+VALUE = rf"""(?!{_CLOSING_QUOTE})(?P<value>b?(?:{_QUOTED})(?>(?:\\?'(?:{_QUOTED}))*)(?:\w(?<![^'"]\w)(?>{PLAIN}*))?|(?>{PLAIN}+))"""
 """A word of a shell, with its quotes."""
 
 _NEXT_VALUE = rf"[ \t]++(?!-){VALUE}"

@@ -12,7 +12,7 @@ SCHEMES = r"(?i:(?:Bearer|Basic|Token|ApiKey|Bot)\s++)"
 _STAND_IN = re.compile(rf"""b?["']?{SCHEMES}?(?:\*\*\*|\{{\{{[\w:. -]++\}}\}})|["']?(?:\*++…?|…|)["',.)}}\]]*+$""")
 _SETTING = re.compile(
     r"""["']?(?:stdin|yes|no|on|off|(?i:true|false|none|null)|\S+\.(?:pem|key|json|txt)|(?:file|env|fd):[\w./-]++"""
-    r"""|expired|invalid|missing|required|refreshed|rejected|revoked|failed|declined)["',.)}\]]*+$"""
+    r"""|expired|invalid|missing|required|refreshed|rejected|revoked|failed|declined|denied)["',.)}\]]*+$"""
 )
 _PATH = re.compile(r"""["']?(?:~|\.\.?|/[A-Za-z][a-z]++)(?:/[\w./-]*+)?["',]*+$""")
 _VARIABLE = re.compile(

@@ -93,9 +93,12 @@ def _as_word(item: Any, previous: Any) -> str:
 
 def _replace(text: str, spans: Iterable[Span]) -> str:
     pieces = []
-    copied = 0
+    first = copied = 0
     for start, end, quote in spans:
         if start > copied or not pieces:  # adjacent secrets share a mask
             pieces += [text[copied:start], quote, MASK, quote]
+            first = start
+        elif first < start < copied:  # the content of a secret must not extend its mask
+            continue
         copied = max(copied, end)
     return "".join(pieces) + text[copied:]

@@ -44,7 +44,7 @@ _GENERATED = re.compile(r"(?=.*[A-Za-z])(?=.*[\d!#%*+@^]).{6,}")
 _END_OF_LINE = re.compile(r"[ \t\r]*+(?:\n|\Z)")
 _STRING = (
     r"""[bu]?(?:"(?P<double>(?>(?:\\.|\n |[^"\\\n])*))"?|'(?P<single>(?>(?:\\.|[^'\\\n])*))'?"""
-    r"""|\\++["'](?P<escaped>(?>(?:[^\\"'\n]|\\++(?!["']))*))(?:\\++["'])?)"""
+    r"""|(?<!\\)\\++["'](?P<escaped>(?>(?:[^\\"'\n]|\\++(?!["']))*))(?:\\++["'])?)"""
 )
 _FIELD_VALUE = re.compile(
     rf"""\s*+(?:{_STRING}|(?P<number>-?\d[\w.+-]*+)|(?P<nested>[\[{{(]\s*+(?=b?[\\"'\[{{\d])|\[?\w++\())"""
@@ -54,7 +54,7 @@ _REMARK = re.compile(r"""\[?\s*+["']?[A-Z][a-z]++(?: [a-z\d,]++){2,20}\.(?:["']|
 """A sentence, as in the errors of a form: `{"password": ["This field is required."]}`."""
 
 _FIGURES = re.compile(r"""\{(?>(?:\s*+["']\w++["']: [\d.]++,?)+)\s*+\}""")
-_OBJECT_KEY = re.compile(r"[^/.]*+[/.].*|[A-Z]++-\d++")
+_LOOKUP_KEY = re.compile(r"[^/.]*+[/.].*|[A-Z]++-\d++|[A-Za-z]{2,5}+,?")
 
 
 class Span(NamedTuple):
@@ -96,6 +96,8 @@ def _find_value(before: str, name: str, sign: re.Match[str]) -> Span | None:
         pattern = _ELEMENT_VALUE
     beginning = pattern.match(sign.string, sign.end(), sign.end() + MAX_JUDGED)
     if beginning is None or harmless_values.is_harmless(value := beginning["value"]):
+        return None
+    if _is_lookup_key(name, value):
         return None
     if pattern is _QUERY_VALUE and name.lower().endswith(("_key", "code")):
         if name == "code" and not random_parts.is_random(value):
@@ -148,10 +150,15 @@ def _find_field(name: str, sign: re.Match[str]) -> Span | None:
 def _is_ordinary_field(name: str, value: str) -> bool:
     if harmless_values.is_stand_in(value) or _REMARK.match(value):
         return True
-    if name.lower() == "key":
-        return _OBJECT_KEY.fullmatch(value) is not None and not random_parts.is_random(value)
+    if _is_lookup_key(name, value):
+        return True
     is_variable = re.fullmatch(r"""['"]*+\$\{?[A-Z_][A-Z\d_]*+\}?['"]*+""", value)  # in the JSON of a script
     return bool(is_variable or (secret_names.is_counted(name) and _FIGURES.match(value)))
+
+
+def _is_lookup_key(name: str, value: str) -> bool:
+    """Return whether `key` names a file, a ticket or a column."""
+    return name.lower() == "key" and _LOOKUP_KEY.fullmatch(value) is not None and not random_parts.is_random(value)
 
 
 def _find_closing(text: str, start: int) -> int:

@@ -10,7 +10,7 @@ _WORD = re.compile(r"[A-Z]{0,5}+[a-z]{0,19}+(?>(?:[A-Z][a-z]{2,15}+)*)[A-Z]{0,15
 """A word, also in camel case or with a year, a number, or a version such as `v1beta1`."""
 
 _HEX = re.compile(r"(?=.*\d)(?=.*[a-f])[\da-f]{8,}", re.IGNORECASE)
-_URL = re.compile(
+_WEB_ADDRESS = re.compile(
     r"""(?:https?://[^\s/?"'<>]*+|with url: """
     r"""|(?<![^\s"'])(?:localhost|[a-z\d-]++(?>(?:\.[a-z\d-]++)+))(?::\d++)?(?=/))"""
     r"""(?P<rest>[^\s"'<>|`]*+)"""
@@ -31,6 +31,6 @@ def find_parts(text: str) -> Iterator[tuple[re.Match[str], Iterator[re.Match[str
     """Yield each web address of a text, with the random parts of its path and query."""
     if not any(word in text for word in ("://", "url", "wget")):
         return
-    for url in _URL.finditer(text):
+    for url in _WEB_ADDRESS.finditer(text):
         parts = _PART.finditer(text, *url.span("rest"))
         yield url, (part for part in parts if part["part"] and is_random(part[0]))

@@ -33,6 +33,7 @@ _PRIVATE_KEY = re.compile(
 _CREDENTIAL = re.compile(
     rf"\b(?:(?P<bearer>bearer)\s++|(?:basic|digest)[ \t]++)(?!error=|realm=)(?P<value>(?>{PLAIN}+))", re.IGNORECASE
 )
+_BETWEEN_ITEMS = re.compile(r"""['"], ['"](?![\w-]++['"]:)|[\[(]['"]|['"][\])]""")
 _SHORT_WORD_IN_SENTENCE = re.compile(r"[^\W\d_]{1,3} [^\W\d_]")
 _WORDS = re.compile(r"\W*+(?>(?:(?:[A-Z]?[a-z]{1,20}+|[A-Z]{1,20}+|\d++)(?:[-_./',]|(?!\w)))*)\W*+")
 
@@ -45,6 +46,8 @@ def find(text: str, *, keeps_users: bool = False) -> list[Span]:
         words += _find_credentials(text)
     spans = [span for span in words if not harmless_values.is_harmless(text[span.start : span.end])]
     spans += named_secrets.find(text, lower)
+    if "', '-" in text or '", "-' in text:
+        spans += _find_in_printed_list(text, lower)
     if "://" in text:
         spans += _find_logins(text, keeps_users=keeps_users)
     if "/" in text:
@@ -52,6 +55,15 @@ def find(text: str, *, keeps_users: bool = False) -> list[Span]:
     if "PRIVATE KEY" in text:
         spans += (Span(*key.span("value")) for key in _PRIVATE_KEY.finditer(text))
     return sorted(span for span in spans if not harmless_values.is_stand_in(text[span.start : span.end]))
+
+
+def _find_in_printed_list(text: str, lower: str) -> Iterator[Span]:
+    """Yield the passwords of a command that is printed as a list, as in the errors of `subprocess`."""
+    command = _BETWEEN_ITEMS.sub(lambda found: " " * len(found[0]), text)
+    for span in (*(Span(*span) for span in command_passwords.find(command)), *named_secrets.find(command, lower)):
+        value = text[span.start : span.end]
+        if value == command[span.start : span.end] and not span.quote and not harmless_values.is_harmless(value):
+            yield span
 
 
 def _find_logins(text: str, *, keeps_users: bool) -> Iterator[Span]:

@@ -45,6 +45,11 @@ def connect():
     raise ConnectionError(*parts)
 
 
+@shared_task(name="ways.repeat")
+def repeat(user, password):
+    raise ValueError(f"bad login {user}/{password}")
+
+
 @shared_task(name="ways.sign-in")
 def sign_in(**arguments):
     raise ValueError({"token_count": 9000, **arguments, "error": "quota exceeded"})
@@ -93,6 +98,7 @@ def ways_in(closed, project):
         "script": Way(command, {"argv": ["sh", "-c", "false mysqldump -p<> shop"]}),
         "variable": Way(command, {"argv": ["false"], "env": {"DATABASE_URL": "postgres://shop:<>@db/shop"}}),
         "error": Way("ways.sign-in", {"api_key": "<>"}),
+        "repeated argument": Way("ways.repeat", {"user": "bob", "password": "<>"}),
         "message header": Way("debug.fail", {}, fields={"message_headers": {"tenant_token": "<>"}}),
         "webhook": Way("debug.fail", {}, fields={"notify": {"webhook": f"{closed}/services/<>"}}),
         "own setting": Way("ways.environment", {}, is_typed=False),

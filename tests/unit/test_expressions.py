@@ -11,19 +11,20 @@ import pytest
 from support.stores import ROOT
 
 from app.schedules.recurrence import cron
-from punctual.cli.importers import command_passwords
+from punctual.text import command_passwords
 
 PACKAGES = ("app", "beat", "punctual", "web", "workers")
 APPLIED = {"search", "match", "fullmatch", "sub", "split", "findall", "finditer"}
 
-PASSWORD_OPTIONS = command_passwords._PROGRAMS | command_passwords._LOGINS
+PASSWORD_OPTIONS = command_passwords._PASSWORDS | command_passwords._LOGINS
 
 LOCAL = {
     "form": "|".join(f"(?:{form})" for form, _ in cron._UNSUPPORTED),
     "name": "a",
     "names": "SUN|MON",
     "option": "(?:{})".format("|".join(PASSWORD_OPTIONS.values()).replace("?P<value>", "")),
-    "programs": "|".join(PASSWORD_OPTIONS),
+    "keyword": "key",
+    "value": "a",
     "start": {"delimiter": "EOF"},
     "pattern": "a",  # `fields.Text` compiles the expressions of its callers, which are checked at their definition
     "sign": "[+-]?",

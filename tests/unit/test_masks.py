@@ -37,6 +37,8 @@ WITH_SECRET = [
     "curl -u deploy:<> -H 'X-Api-Key: <>' https://example.com",
     "Authorization: Bearer <> was rejected",
     "curl -H 'Token: <>' -H \"api_key:<>\" https://example.com",
+    "Command '['mysqldump', '-p<>', '--token', '<>', 'shop']' returned non-zero exit status 1.",
+    '["curl", "-u", "bob:<>"]',
     "curl -u <>: https://example.com",
     "mysqldump\t-uroot\t-p<>; sshpass  -p <> ssh -p 22 db",
     "HTTPSConnectionPool(host='hooks.slack.com', port=443): Max retries exceeded with url: /cron/<> (Caused by",
@@ -85,6 +87,7 @@ WITHOUT_SECRET = [
     "token: expired\nunexpected token: 'else'\n    connect(password=password, host=host)",
     'WWW-Authenticate Bearer error="invalid_token"',
     "TOKEN= run a1b2c3d4e5",
+    "key=invoices/2090-01.csv, sort key=name, Authorization: denied for shop 7",
     "php artisan auth:clear-resets",
 ]
 

@@ -20,7 +20,7 @@ from app.dispatch.places import Place
 from app.enums import Reason
 from app.messages import COMMAND, Message
 from punctual.execution import django_connections
-from workers.attempt import coroutines, outcomes, output, run_context, stop_signal, task_class
+from workers.attempt import coroutines, outcomes, output, run_context, stop_signal, task_class, typed_secrets
 from workers.attempt.outcomes import Outcome
 from workers.cancellation import STOP_TIMEOUT, Cancelled, Stop
 from workers.event_loop import threads, wire
@@ -286,4 +286,4 @@ class Execution:
         if stop and self.message.target == COMMAND:  # the same error as for a command in the pool
             cause, raised = raised, stop()
             raised.__cause__ = cause
-        return outcomes.failed(raised, stop)
+        return typed_secrets.mask(outcomes.failed(raised, stop), self.message)

@@ -19,7 +19,7 @@ from app.dispatch import batching
 from app.messages import Message
 from app.process import failpoints
 from app.runs import attempts
-from workers.attempt import coroutines, isolation, outcomes, output, run_context, stop_signal, task_class
+from workers.attempt import coroutines, isolation, outcomes, output, run_context, stop_signal, task_class, typed_secrets
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.pool import batch_progress, recorder, recycling, time_limits
 from workers.pool.batch_progress import EndedRun
@@ -134,6 +134,7 @@ class Execution:
         failpoints.check("claimed")
         outcome = self.call(message)
         failpoints.check("called")
+        outcome = typed_secrets.mask(outcome, message)
         ended = EndedAttempt(message._replace(args=[], kwargs={}), started_at, self.job.claim.now(), outcome)
         self.ended.append(ended)
         self.error = outcome.error["type"] if outcome.error else self.error

@@ -101,7 +101,7 @@ def test_importing_an_export_changes_nothing_here_and_recreates_the_tasks_elsewh
         starts_at="2027-01-01T00:00:00Z",
         queue="reports",
         pause_after_failures=3,
-        notify={"on": ["late"], "webhook": "https://example.com/hook"},
+        notify={"on": ["late"], "after_failures": 2},
     )
     lines = exported(client)
     assert [line["name"] for line in lines] == ["plain", "rich"]

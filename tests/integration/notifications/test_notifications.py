@@ -346,7 +346,8 @@ def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, reg
         "remind_after": None,
         **added,
     }
-    assert json.loads(client.get("/api/v1/tasks/export").text)["notify"] | added == changed["notify"]
+    exported = json.loads(client.get("/api/v1/tasks/export").text)["notify"]
+    assert exported | added == changed["notify"] | {"webhook": "https://example.com/***"}
     noted = client.get("/api/v1/audit?action=change").json["items"][0]
     assert noted["before"] == {"notify": {name: value for name, value in task["notify"].items() if name not in added}}
     assert client.patch(f"/api/v1/tasks/{task['id']}", json={"notify": None}).json["notify"] is None

@@ -2,6 +2,7 @@
 
 import pytest
 
+from app.broker.celery_app import celery_app
 from app.tasks.history.versions import MAX_VERSIONS
 from punctual.text.masks import mask
 from workers.apps import remote_api
@@ -143,3 +144,32 @@ def test_the_literal_mask_of_a_task_stays_usable_but_admits_no_other(system, cli
     start(system, task, url="https://example.com/?token=s3cr3t")
     both = {"kwargs": {"text": "token=***", "url": "https://example.com/?token=***"}}
     assert "hides a secret" in refusal(client, f"/tasks/{task['id']}/run", both)
+
+
+@pytest.fixture
+def raising_target():
+    @celery_app.task(name="raise", shared=False, lazy=False)
+    def raise_(text, **_):
+        raise ValueError(text)
+
+    yield raise_
+    celery_app.tasks.unregister("raise")
+
+
+@pytest.mark.parametrize(
+    ("kwargs", "shown"),
+    [
+        ({"password": "Hunter2Hunter2"}, "bad *** in eu-central-1"),
+        ({"env": {"DB": "postgres://shop:Hunter2Hunter2@db/shop"}}, "bad *** in eu-central-1"),
+        ({"headers": {"Authorization": "Bearer Hunter2Hunter2"}}, "bad *** in eu-central-1"),
+        ({"argv": ["mysql", "-pHunter2Hunter2"]}, "bad *** in eu-central-1"),
+        ({"credentials": {"region": "eu-central-1", "a": "Hunter2Hunter2"}, "key": "bad"}, "bad *** in eu-central-1"),
+        ({"order": "Hunter2Hunter2"}, "bad Hunter2Hunter2 in eu-central-1"),
+    ],
+)
+def test_an_error_does_not_repeat_a_masked_argument(system, raising_target, kwargs, shown):
+    system.add_worker(queues=["raising"], targets=[raising_target])
+    task = system.create(target="raise", queue="raising", args=["bad Hunter2Hunter2 in eu-central-1"], kwargs=kwargs)
+    [run] = system.ended(task)
+    assert run["error"]["message"] == shown
+    assert run["error"]["traceback"].strip().endswith(shown)
