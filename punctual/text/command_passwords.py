@@ -13,7 +13,10 @@ PLAIN = (
 
 _CLOSING_QUOTE = r"""["'][\]},)]++(?!\S)"""
 
-VALUE = rf"""(?!{_CLOSING_QUOTE})(?P<value>b?(?:{_QUOTED})(?>(?:\\?'(?:{_QUOTED}))*)(?:\w(?<![^'"]\w)(?>{PLAIN}*))?|(?>{PLAIN}+))"""
+VALUE = (
+    rf"""(?!{_CLOSING_QUOTE})(?P<value>b?(?:{_QUOTED})(?>(?:\\?'(?:{_QUOTED}))*)"""
+    rf"""(?:\w(?<![^'"]\w)(?>{PLAIN}*))?|(?>{PLAIN}+))"""
+)
 """A word of a shell, with its quotes."""
 
 _NEXT_VALUE = rf"[ \t]++(?!-){VALUE}"

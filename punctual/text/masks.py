@@ -92,7 +92,7 @@ def _as_word(item: Any, previous: Any) -> str:
 
 
 def _replace(text: str, spans: Iterable[Span]) -> str:
-    pieces = []
+    pieces: list[str] = []
     first = copied = 0
     for start, end, quote in spans:
         if start > copied or not pieces:  # adjacent secrets share a mask
