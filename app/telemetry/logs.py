@@ -4,7 +4,7 @@ import logging
 import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, TextIO
 
 import structlog
 
@@ -13,6 +13,14 @@ from punctual.execution import quiet_loggers
 
 context: ContextVar[Callable[[], Mapping[str, Any]] | None] = ContextVar("context", default=None)
 """Returns the fields to add to a log line. It is only called when a line is logged, because most runs log nothing."""
+
+
+class _QuietHandler(logging.StreamHandler[TextIO]):
+    """Skips the routine records of libraries. `filters` stays empty, because `is_own` checks it."""
+
+    def filter(self, record: logging.LogRecord) -> Any:
+        is_hidden = quiet_loggers.hides(logging.getLogger(record.name), record.levelno, record.msg)
+        return not is_hidden and super().filter(record)
 
 
 def configure() -> None:
@@ -34,13 +42,16 @@ def configure() -> None:
         foreign_pre_chain=shared,
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderers, _mask],
     )
-    handler = logging.StreamHandler(sys.stdout)
+    handler = _QuietHandler(sys.stdout)
     handler.setFormatter(formatter)
     root = logging.getLogger()
     root.handlers = [handler]
     root.setLevel(config.LOG_LEVEL)
-    for name, level in quiet_loggers.LEVELS.items():
-        logging.getLogger(name).setLevel(max(level, root.level))
+    for name in quiet_loggers.NAMES:
+        logger = logging.getLogger(name)
+        # Celery logs Punctual's own messages. A level on another child would override a later level on its parent.
+        if name.startswith("celery.") or not (logger.level or "." in name):
+            logger.setLevel(quiet_loggers.DefaultLevel(max(logging.WARNING, root.level)))
 
 
 def is_own(handler: logging.Handler) -> bool:

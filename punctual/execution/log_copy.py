@@ -128,9 +128,13 @@ def _wrap_loggers() -> None:
 @contextlib.contextmanager
 def _copying(logger: logging.Logger, record: logging.LogRecord) -> Iterator[None]:
     """Copy a record after the block has passed it to the handlers."""
-    copier, handlers = _find_handlers(logger, record)
     collected = _collected.get()
     texts = collected[1] if collected and collected[0] is logger else None
+    if texts is None and quiet_loggers.hides(logger, record.levelno, record.msg):
+        with log_handlers.observe(record, []):  # to discard the echoes of the handlers that print it
+            yield
+        return
+    copier, handlers = _find_handlers(logger, record)
     # a record that a handler logs needs its own observation, to keep it apart from the outer record
     if copier is None and texts is None and log_handlers.current() is None:
         yield
@@ -159,9 +163,9 @@ def _find_handlers(logger: logging.Logger, record: logging.LogRecord) -> tuple[L
                 copier = handler
             elif isinstance(handler, logging.Handler) and not isinstance(handler, logging.NullHandler):
                 handlers.append(handler)
-    if copier is None or quiet_loggers.hides(logger, record.levelno):
-        return None, handlers
-    return copier, copier.select(handlers, record)
+    if copier is not None:
+        handlers = copier.select(handlers, record)
+    return copier, handlers
 
 
 def _add_echoes(observation: Observation) -> None:

@@ -2,28 +2,38 @@
 
 import logging
 
-LEVELS = {
+NAMES = {
     # These write a line for every message. PostgreSQL already holds the record of each run.
-    **dict.fromkeys(("amqp", "kombu", "celery.redirected", "celery.worker.strategy"), logging.WARNING),
+    *("amqp", "kombu", "celery.redirected", "celery.worker.strategy"),
     # These log arguments, results or credentials.
-    **dict.fromkeys(("celery.app.trace", "celery.pool"), logging.WARNING),
-    **dict.fromkeys(("authlib", "oauthlib", "requests_oauthlib"), logging.WARNING),
-    # These log the URL or the headers of each request, which may contain a token.
-    **dict.fromkeys(("httpx", "httpx2", "httpxyz", "httpcore", "httpcore2", "httpcorexyz", "hpack"), logging.WARNING),
-    **dict.fromkeys(("urllib3", "botocore", "googleapiclient.discovery"), logging.WARNING),
-    "azure.core.pipeline.policies": logging.WARNING,
-    "urllib3.connectionpool": logging.ERROR,  # its warning about a retry has the URL
+    *("celery.app.trace", "celery.pool", "authlib", "oauthlib", "requests_oauthlib"),
+    # These log the URL, the headers or the body of a request, which may contain a token.
+    *("httpx", "httpx2", "httpxyz", "httpcore", "httpcore2", "httpcorexyz", "hpack", "urllib3"),
+    *("botocore", "googleapiclient.discovery", "azure.core.pipeline.policies"),
+    *("elastic_transport.transport", "elasticsearch", "opensearch", "opensearchpy.trace"),
+    *("stripe", "twilio.http_client", "twilio.async_http_client"),
+    *("openai._base_client", "anthropic._base_client", "groq._base_client"),
 }
-"""The lowest level that Punctual keeps of each logger and its children."""
+"""Punctual keeps only the warnings and errors of these loggers and their children."""
 
 
-def hides(logger: logging.Logger, level: int) -> bool:
+class DefaultLevel(int):
+    """A log level that the project has not chosen."""
+
+    def __reduce__(self) -> tuple[type[int], tuple[int]]:
+        return int, (int(self),)
+
+
+def hides(logger: logging.Logger, level: int, message: object = "") -> bool:
     """Return whether Punctual leaves out a record. A level that the project has set for the library wins."""
     name = logger.name
-    while name and name not in LEVELS:
+    is_retry = name == "urllib3.connectionpool" and str(message).startswith("Retrying")  # this warning has the URL
+    if level >= logging.WARNING and not is_retry:
+        return False
+    while name and name not in NAMES:
         name = name.rpartition(".")[0]
-    if not name or level >= LEVELS[name]:
+    if not name:
         return False
     while logger.parent and not logger.level:
         logger = logger.parent
-    return logger.parent is None
+    return logger.parent is None or isinstance(logger.level, DefaultLevel)

@@ -14,15 +14,11 @@ from punctual.execution.output import REMARK
 
 FORWARDING_HANDLERS = (logging.handlers.QueueHandler, logging.handlers.MemoryHandler)
 
+LEVEL_ADVICE = "INFO lines were left out of this output. To keep them, set your root logger and its handlers to INFO.\n"
+"""A remark that the output of an attempt has at most once."""
 
-class _DefaultLevel(int):
-    """Equals WARNING, but is another object than a WARNING that the project has chosen."""
-
-    def __reduce__(self) -> tuple[type[int], tuple[int]]:
-        return int, (int(self),)
-
-
-DEFAULT_LEVEL = _DefaultLevel(logging.WARNING)
+DEFAULT_LEVEL = quiet_loggers.DefaultLevel(logging.WARNING)
+"""Equals WARNING, but is another object than a WARNING that the project has chosen."""
 
 
 def install(is_wanted: Callable[[], bool], write: Callable[[str, str], None]) -> None:
@@ -65,7 +61,7 @@ def _lacks_level(logger: Any, level: int) -> bool:
 
 def _copy(logger: logging.Logger, write: Callable[[str, str], None], level: int, /, *args: Any, **kwargs: Any) -> None:
     if _may_hide(logger, level):
-        write(REMARK, log_copy.LEFT_OUT)
+        write(REMARK, LEVEL_ADVICE)
         return
     twin = object.__new__(type(logger))  # of the same class, which may mask its records
     vars(twin).update(vars(logger))

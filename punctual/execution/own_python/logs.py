@@ -20,7 +20,7 @@ class Capture(log_copy.LogCopy):
         super().__init__()
         self.pipe = os.dup(1)  # the function may redirect its standard output
         self.thread = threading.local()
-        self.has_left_out_lines = False
+        self.remarks: set[str] = set()
         self.is_importing = True
         """Libraries log their setup, which would fill the output of each run."""
 
@@ -43,10 +43,10 @@ class Capture(log_copy.LogCopy):
             self.add(level, text)
 
     def add(self, level: str, text: str) -> None:
-        if text == log_copy.LEFT_OUT:
-            if self.has_left_out_lines:
+        if text in {log_copy.LEFT_OUT, info_records.LEVEL_ADVICE}:
+            if text in self.remarks:
                 return
-            self.has_left_out_lines = True
+            self.remarks.add(text)
         self.send(level, text)
 
     def send(self, level: str, text: str) -> None:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from punctual.execution.log_copy import LEFT_OUT
+from punctual.execution.own_python.info_records import LEVEL_ADVICE
 from workers.targets import shell
 
 JOB = """
@@ -43,7 +43,7 @@ if __name__ == "__main__":
 """
 
 ALL = ["own info", "own notice", "own warning", "own adapter"]
-REMARK = LEFT_OUT.strip()
+REMARK = LEVEL_ADVICE.strip()
 
 SETUPS = {
     "pass": ALL,
@@ -56,11 +56,20 @@ SETUPS = {
     "logging.root.addHandler(file(level='WARNING'))": [REMARK, "own warning"],
     "logging.root.addHandler(file(count))": [REMARK, "own warning"],
     "logging.root.addHandler(file(formatter=Masking()))": [REMARK, "*** warning"],
+    "logging.root.addHandler(file(formatter=Masking())), logging.root.setLevel('INFO')": [
+        line.replace("own", "***") for line in ALL
+    ],
     "logging.root.addHandler(logging.handlers.MemoryHandler(1, target=file(count)))": [REMARK, "own warning"],
     "logging.getLogger('shop.jobs').addFilter(count)": [REMARK, "own warning"],
     "logging.getLogger('shop').addHandler(file())": ALL,
     "logging.getLogger('shop').setLevel('WARNING')": ["own warning"],
     "logging.getLogger('httpx').setLevel('INFO')": [*ALL, "POST /TOKEN"],
+    "logging.getLogger('urllib3').setLevel('WARNING')": [*ALL, "Retrying /TOKEN"],
+    "logging.basicConfig(level='INFO', format='%(message)s', handlers=[logging.StreamHandler(), file()])": ALL,
+    "logging.basicConfig(level='INFO', format='%(message)s'), logging.getLogger('httpx').setLevel('INFO')": [
+        *ALL,
+        "POST /TOKEN",
+    ],
     "logging.disable(logging.INFO)": ["own notice", "own warning"],
     "logging.config.dictConfig(FILE | {'root': {'handlers': ['file']}})": ALL,
     "logging.config.dictConfig(FILE | {'root': {'handlers': ['file'], 'level': 'INFO'}})": ALL,
@@ -90,3 +99,20 @@ def test_a_project_logs_in_a_call_as_in_a_script(tmp_path, capsys, setup, lines)
 def test_a_faulty_info_call_that_a_script_skips_does_not_fail_a_call(tmp_path, capsys):
     call(tmp_path, "import logging\ndef job(): logging.info('a', extra={'name': 1}), logging.info('b')")
     assert tuple(capsys.readouterr()) == ("b\n", "")
+
+
+def test_a_request_during_the_import_leaves_no_url_in_the_output(tmp_path, capsys):
+    setup = "import logging\nlogging.basicConfig(level='INFO')\nlogging.getLogger('httpx').info('GET /TOKEN')\n"
+    call(tmp_path, f"{setup}def job(): print('done')")
+    assert tuple(capsys.readouterr()) == ("done\n", "")
+
+
+def test_the_output_has_the_warnings_of_api_clients_but_not_their_requests(tmp_path, capsys):
+    names = [
+        *("elastic_transport.transport", "elasticsearch", "opensearch", "opensearchpy.trace", "stripe"),
+        *("twilio.http_client", "twilio.async_http_client", "urllib3.connectionpool"),
+        *("openai._base_client", "anthropic._base_client", "groq._base_client"),
+    ]
+    lines = f"[(log.info('GET /TOKEN'), log.warning(log.name)) for log in map(logging.getLogger, {names})]"
+    call(tmp_path, f"import logging\ndef job(): {lines}")
+    assert capsys.readouterr().out.splitlines() == names

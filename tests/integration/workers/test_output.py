@@ -95,9 +95,10 @@ def in_pool_process():
     """Executes a function as a run in a forked process that captures output as a pool process does. Return the
     process's exit code."""
 
-    def call(run, function):
+    def call(run, function, at_import=lambda: None):
         def execute():
             db.discard_connections()
+            at_import()
             logs.configure()
             output.install(is_pool_process=True)
             with output.Output(run):
@@ -166,6 +167,66 @@ def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool
     run = reference()
     assert in_pool_process(run, target) == 0
     assert [line.text for line in stored(run).lines] == ["paid", LEFT_OUT.strip(), "card ***"]
+
+
+LIBRARY_RECORDS = [
+    ("botocore.credentials", logging.INFO, "found credentials"),
+    ("azure.core.pipeline.policies.http_logging_policy", logging.INFO, "GET /TOKEN"),
+    ("httpx", logging.INFO, "POST /TOKEN"),
+    ("urllib3.connectionpool", logging.INFO, "new connection"),
+    ("urllib3.connectionpool", logging.WARNING, "Retrying /TOKEN"),
+    ("urllib3.connectionpool", logging.WARNING, "pool is full"),
+]
+
+
+def log_as_libraries():
+    for name, level, text in LIBRARY_RECORDS:
+        logging.getLogger(name).log(level, text)
+
+
+@pytest.mark.parametrize("is_at_import", [True, False])
+def test_the_level_that_a_project_sets_for_a_library_wins(in_pool_process, is_at_import):
+    def set_levels():
+        for name in ("botocore", "azure", "httpx", "urllib3"):
+            logging.getLogger(name).setLevel(logging.INFO)
+
+    run = reference()
+    if is_at_import:
+        assert in_pool_process(run, log_as_libraries, set_levels) == 0
+    else:
+        assert in_pool_process(run, lambda: (set_levels(), log_as_libraries())) == 0
+    assert [line.text for line in stored(run).lines] == [text for _, _, text in LIBRARY_RECORDS]
+
+
+def test_the_urls_of_libraries_reach_neither_the_output_nor_the_workers_log(in_pool_process, capfd):
+    run = reference()
+    assert in_pool_process(run, log_as_libraries) == 0
+    assert [line.text for line in stored(run).lines] == ["pool is full"]
+    log = capfd.readouterr().out
+    assert "pool is full" in log
+    assert "TOKEN" not in log
+
+
+@pytest.mark.parametrize("force", [True, False])
+def test_a_target_that_prints_its_log_stores_no_urls_of_libraries(in_pool_process, force):
+    def target():
+        logging.basicConfig(level="INFO", force=force)
+        log_as_libraries()
+
+    run = reference()
+    assert in_pool_process(run, target) == 0
+    assert "pool is full" in stored(run).text()[0]
+    assert "TOKEN" not in stored(run).text()[0]
+
+
+def test_a_projects_level_for_celery_does_not_log_the_results_of_runs(in_pool_process):
+    def set_levels():
+        logging.getLogger("celery").setLevel(logging.INFO)
+        logging.getLogger("celery.app.trace").setLevel(logging.INFO)
+
+    run = reference()
+    assert in_pool_process(run, lambda: logging.getLogger("celery.app.trace").info("result"), set_levels) == 0
+    assert not stored(run).lines
 
 
 def test_the_pause_of_the_client_is_a_remark(in_pool_process):
