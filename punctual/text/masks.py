@@ -45,7 +45,7 @@ def mask_text(text: str, *, keeps_users: bool = False) -> str:
 
 
 def without_random_parts(text: str) -> str:
-    """Also mask each random part of a URL, for a name or a summary. Nothing tells such a key from an ID."""
+    """Also mask each random part of a URL, for a name or a summary. It may be a key or an ID."""
     text = mask_text(text, keeps_users=True)
     return _replace(text, [Span(*part.span()) for _, parts in random_parts.find_parts(text) for part in parts])
 

@@ -1,4 +1,4 @@
-"""Tells random texts, such as keys and IDs, from words, and finds them in URLs."""
+"""Recognises random texts, such as keys and IDs, and finds them in URLs."""
 
 import re
 from collections.abc import Iterator

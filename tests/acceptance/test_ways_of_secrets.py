@@ -79,7 +79,7 @@ class Way(NamedTuple):
     target: str
     kwargs: dict
     is_typed: bool = True
-    """Whether an editor has typed the secret, and so may read it. Nobody may read a stored secret."""
+    """Whether an editor has typed the secret, and so may read it. No role may read a stored secret."""
     fields: dict | None = None
 
 
@@ -185,7 +185,7 @@ def plant(stack, ways, folder):
 
 
 def read_as(stack, role, runs):
-    """Return two mappings of all that a role can read: where arguments are shown as stored, and everything else."""
+    """Return the texts that a role can read: first the places with the stored arguments, then all others."""
     key = stack.api.post("/keys", json={"name": role, "role": role}).json()["key"]
     tasks = [task["id"] for task in stack.api.get("/tasks").json()["items"]]
     details = [f"tasks/{task}" for task in tasks] + [f"runs/{run['id']}" for run in runs]

@@ -1,4 +1,4 @@
-"""One rule decides what looks secret. It masks the secret, and nothing around it."""
+"""The rule for secrets masks the secret, and nothing around it."""
 
 import json
 import random

@@ -1,4 +1,4 @@
-"""Masks the secrets of a run's arguments in its error, where nothing else may show that they are secret."""
+"""Masks the secrets of a run's arguments in its error, which may repeat them without their names."""
 
 import json
 import re

@@ -26,7 +26,7 @@ def former_name(text: str, expression: str) -> str:
 
 
 def _title(text: str) -> str:
-    """Return a text without secrets and random parts. A hash tells lines apart that differ only in an ID."""
+    """Return a text without secrets and random parts. A hash separates lines that differ only in an ID."""
     masked = masks.mask_text(text, keeps_users=True)
     title = masks.without_random_parts(masked)
     return _shorten(title if title == masked else f"{title} {_hash(masked)}")
@@ -84,7 +84,7 @@ def present_name(task: Json) -> str:
 
 
 def _is_title_of(command: str, title: str) -> bool:
-    """Return whether a title is a command with masks, whichever release has masked and shortened it."""
+    """Return whether a title is a command that any release has masked and shortened."""
     start, is_shortened, _ = title.rpartition("… ")
     first, *others = (start.rstrip("*") if is_shortened else title).split(masks.MASK)
     rest = " ".join(command.split())
