@@ -1,6 +1,6 @@
 """Finds known secrets in texts, also if they are encoded, quoted, wrapped or shortened.
 
-A short secret is found by an expression (`escapes`). A long one, base64 and pieces are found by their `skeletons`.
+Expressions find any mix of `escapes`. Wrapped secrets, base64 and pieces are found by their `skeletons`.
 """
 
 import re
@@ -36,6 +36,8 @@ class _Long(NamedTuple):
     skeleton: bytes
     before: str = ""
     after: str = ""
+    is_compound: bool = False
+    """Whether ordinary text may begin it. Then a stream holds back no finished line."""
 
 
 class Search:
@@ -52,7 +54,7 @@ class Search:
         self.index = skeletons.Index(long | short)
         self.pieces = skeletons.Pieces(_random_skeletons(self.plain) if finds_pieces else ())
         self.heads = {skeleton[:length] for skeleton in long.values() for length in range(HEAD_LENGTH, GRAM)}
-        texts = set(map(_whole, self.required))
+        texts = {_whole(form) for form in self.required if not _has_long_skeleton(form.text)}
         texts |= {secret.text[: 2 * GRAM] for secret in self.plain if len(secret.text) > escapes.MAX_LENGTH}
         self.by_head: dict[str, list[str]] = defaultdict(list)
         """The texts whose beginnings an expression finds."""
@@ -82,7 +84,7 @@ class Search:
         for form in self.index.select(skeleton):
             if isinstance(form, Secret):
                 if self.required[form] in text:
-                    spans += (match.span("secret") for match in escapes.pattern(form).finditer(text))
+                    spans += escapes.find(form, text)
                 continue
             end = 0
             while (start := skeleton.find(form.skeleton, end)) >= 0:
@@ -103,7 +105,7 @@ class Search:
         """Return the position from which the end of a text could begin a whole secret, or else its length."""
         start = len(text)
         is_unfinished = not text.endswith("\n")
-        length = self._open_skeleton(skeleton, is_unfinished=is_unfinished)
+        length = self._open_skeleton(skeleton, text[text.rfind("\n") + 1 :])
         if length:
             start = skeletons.position(text, len(skeleton) - length)
             if len(text) - start > self.max_length:
@@ -120,16 +122,19 @@ class Search:
                     start = min(start, found.start())
         return start
 
-    def _open_skeleton(self, skeleton: bytes, *, is_unfinished: bool) -> int:
+    def _open_skeleton(self, skeleton: bytes, open_line: str) -> int:
         """Return the length of the longest end of a skeleton that begins a long form."""
         lengths = [0]
-        if is_unfinished:
+        if open_line:
             lengths += (length for length in range(HEAD_LENGTH, GRAM) if skeleton[-length:] in self.heads)
         for form in self.index.select(skeleton):
             if isinstance(form, Secret):
                 continue
             head = form.skeleton[:GRAM]
-            start = skeleton.find(head, max(0, len(skeleton) - len(form.skeleton) + 1))
+            longest = len(form.skeleton) - 1
+            if form.is_compound:
+                longest = min(longest, len(skeletons.of(open_line)))
+            start = skeleton.find(head, max(0, len(skeleton) - longest))
             while start >= 0 and not form.skeleton.startswith(memoryview(skeleton)[start:]):
                 start = skeleton.find(head, start + 1)
             if start >= 0:
@@ -183,17 +188,23 @@ def _forms(secret: Secret, *, may_wrap: bool) -> Iterator[Secret | _Long]:
     # many servers read the bytes of a header like this
     lines |= {line.encode(errors="replace").decode("latin-1") for line in lines}
     for line in lines:
-        is_long = len(line) > escapes.MAX_LENGTH or (line != secret.text and _KEY_LINE.fullmatch(line))
+        is_key_line = line != secret.text and _KEY_LINE.fullmatch(line)
+        is_long = is_key_line or len(line) > escapes.MAX_LENGTH
         if is_long:
             for text in escapes.spellings(line):
-                yield _long(text) if len(skeletons.of(text)) >= MIN_SKELETON else Secret(text)
-        else:
+                is_enough = len(skeletons.of(text)) >= MIN_SKELETON
+                yield _long(text)._replace(is_compound=secret.is_compound) if is_enough else Secret(text)
+        if not is_key_line:
             yield Secret(line, is_whole=secret.is_whole)
         for encoded in escapes.in_base64(line.encode(errors="replace")):
             if (may_wrap or is_long) and len(skeletons.of(encoded)) >= GRAM:
                 yield from map(_long, escapes.spellings(encoded))
             else:
                 yield from (Secret(encoded), Secret(encoded.replace("+", "-").replace("/", "_")))
+
+
+def _has_long_skeleton(text: str) -> bool:
+    return len(text) > escapes.MAX_LENGTH and len(skeletons.of(text)) >= MIN_SKELETON
 
 
 def _long(text: str) -> _Long:

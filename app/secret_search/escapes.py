@@ -8,27 +8,59 @@ from collections.abc import Iterator
 from functools import cache
 from urllib.parse import quote, quote_plus
 
+from app.secret_search.skeletons import Span
 from app.settings.own_secrets import Secret
 
 MAX_ESCAPE = 19
 """Maximum length of an escaped character."""
 
 MAX_LENGTH = 256
-"""Characters up to which an expression accepts escapes. It would be slow to compile and to apply for longer texts."""
+"""Characters up to which a secret has one expression. A longer one would be slow to compile and to apply."""
+
+SECTION_LENGTH = 32
+"""Characters of a longer secret in each of its expressions. Each is compiled only if the previous one matches."""
 
 _QUOTING = "\\'\""
 _UNIT = re.compile(r"""[\\'"]++|.""", re.DOTALL)
 _BACKSLASH = r"(?:\\|%5[Cc])"
 _CUT_ESCAPE = rf"""(?:[\\%&='"][\\%&='"#;\w]{{0,{MAX_ESCAPE}}}+)?\Z"""
 _PERCENT_ESCAPE = re.compile(r"%[0-9A-F]{2}")
+_compile = cache(re.compile)
+_PARSED_JSON = re.compile(r"[\[{]++'")
+
+
+def find(form: Secret, text: str) -> Iterator[Span]:
+    """Yield the places of a secret with any mix of escapes."""
+    if len(form.text) <= MAX_LENGTH:
+        yield from (match.span("secret") for match in _pattern(form).finditer(text))
+        return
+    if form.text in text:
+        yield from (match.span() for match in re.finditer(re.escape(form.text), text))
+    if not form.text[:SECTION_LENGTH].strip(_QUOTING):  # the search for a long run would take quadratic time
+        return
+    sections = _sections(form.text)
+    end = 0
+    while head := _compile(sections[0]).search(text, end):
+        end = head.end()
+        if _PARSED_JSON.match(head[0]):  # only its secret fields are masked
+            continue
+        for section in sections[1:]:
+            if not (match := _compile(section).match(text, end)):
+                break
+            end = match.end()
+        else:
+            yield head.start(), end
 
 
 @cache
-def pattern(form: Secret) -> re.Pattern[str]:
-    """Return an expression for a secret with any mix of escapes."""
-    if len(form.text) > MAX_LENGTH:
-        return re.compile(f"{re.escape(form.before)}(?P<secret>{re.escape(form.text)})")
-    before, text, after = ("".join(map(_escaped, _UNIT.findall(each))) for each in (form.before, form.text, form.after))
+def _sections(text: str) -> list[str]:
+    units = [expression for _, expression in _units(text)]
+    return ["".join(units[start : start + SECTION_LENGTH]) for start in range(0, len(units), SECTION_LENGTH)]
+
+
+@cache
+def _pattern(form: Secret) -> re.Pattern[str]:
+    before, text, after = ("".join(_sections(each)) for each in (form.before, form.text, form.after))
     boundary = r"(?!/?[\w-])" if form.is_whole else ""
     return re.compile(f"{before}(?P<secret>{text}){after}{boundary}")
 
@@ -39,9 +71,9 @@ def beginning(text: str, suffix: str = "") -> re.Pattern[str]:
     if len(text) > MAX_LENGTH:
         return re.compile(f"{re.escape(text[:MAX_ESCAPE])}|{beginning(text[:MAX_ESCAPE], suffix).pattern}")
     units = []
-    for unit in _UNIT.findall(text):
+    for unit, expression in _units(text):
         cut = r"\Z" if unit.isascii() and unit.isalnum() else _CUT_ESCAPE
-        units.append(f"(?:{_escaped(unit)}|{cut})")
+        units.append(f"(?:{expression}|{cut})")
     if text[0].isascii() and text[0].isalnum():
         units[0] = text[0]  # a literal start makes the search fast
     return re.compile("".join(units) + suffix)
@@ -69,19 +101,26 @@ def in_base64(value: bytes) -> Iterator[str]:
         yield text[-(-offset * 8 // 6) : (offset + len(value)) * 8 // 6]
 
 
-@cache
-def _escaped(unit: str) -> str:
-    """Return an expression for a character, or for a run of quotes and backslashes. It never backtracks into a run.
+def _units(text: str) -> Iterator[tuple[str, str]]:
+    """Yield each character, and each run of quotes and backslashes, with its expression.
 
-    Atomic groups ensure this, because possessive groups match wrongly before Python 3.11.5.
+    Atomic groups prevent backtracking into a run, because possessive groups match wrongly before Python 3.11.5.
     """
-    if unit.isascii() and unit.isalnum():
-        return unit
-    if unit[0] in _QUOTING:  # each level of quoting adds more of them, as in '\'' and '"'"'
-        return f"(?>(?:{'|'.join(map(_any_escape, _QUOTING))}){{{len(unit)},{len(unit) * MAX_ESCAPE}}})"
-    return f"(?>{_BACKSLASH}{{0,4}}){_any_escape(unit)}"
+    quoting = f"(?:{'|'.join(map(_any_escape, _QUOTING))})"
+    for match in _UNIT.finditer(text):
+        unit = match[0]
+        if unit.isascii() and unit.isalnum():
+            yield unit, unit
+        elif unit[0] in _QUOTING:  # each level of quoting adds more of them, as in '\'' and '"'"'
+            run = f"{quoting}{{{len(unit)},{len(unit) * MAX_ESCAPE}}}"
+            is_continued = _compile(quoting).match(text, match.end())  # by the secret's own text, such as %22
+            yield unit, f"{run}?" if is_continued else f"(?>{run})"
+        else:
+            backslash = r"\\" if unit == "%" else _BACKSLASH  # %5C may be the secret's own text
+            yield unit, f"(?>{backslash}{{0,4}}){_any_escape(unit)}"
 
 
+@cache
 def _any_escape(character: str) -> str:
     data, code = character.encode(errors="replace"), ord(character)
     in_url = "".join(f"%{byte:02X}" for byte in data)
