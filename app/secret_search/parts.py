@@ -5,13 +5,14 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from app.secret_search import randomness
 from app.settings import own_secrets
 from app.settings.own_secrets import Secret
-from punctual.text import masks
+from punctual.text import secret_names
 
 MAX_DEPTH = 4
 """Formats within each other, such as a login in base64 in a header in JSON."""
@@ -20,15 +21,25 @@ MIN_TOKEN = 12
 """Characters from which a random part of a URL is secret."""
 
 _SECRET_NAME = re.compile(r"(?:pass|pw|salt|seed|key.data|\bsig|\bpin)$", re.IGNORECASE)
-"""Names that stand for a secret inside of a secret, besides those of `masks.SECRET`."""
-_KEY_NAME = re.compile(r"keys?$", re.IGNORECASE)
+"""Names that stand for a secret inside of a secret, besides those of `secret_names`."""
+_KEY_NAME = re.compile(r"keys?$|^code$", re.IGNORECASE)
 """Names that stand for a secret if their value is random, unlike that of `partition_key`."""
 _PUBLIC_NAME = re.compile(
-    r"(?:ur[il]|endpoint|host|server|user|login|name|mail|database|db|type|method|file|path|region|bucket|scopes?|_at"
-    r"|authentication"
-    r"|project|account|tenant|catalog|version|fingerprint|(?<!secret.)(?<!secret)(?<!session.)(?<!session)id)$|publi",
+    r"(?:ur[il]|endpoint|name|type|method|file|path|region|scopes?|_at|authentication|version|fingerprint"
+    r"|(?<!secret.)(?<!secret)(?<!session.)(?<!session)(?<!app.)(?<!app)id)$"
+    r"|publi(?:c|shable)(?!.{0,40}(?:secret|passw|token))",
     re.IGNORECASE,
 )
+_OWNER_NAME = re.compile(
+    r"(?:host|server|user|login|mail|database|db|bucket|project|account|tenant|catalog)$", re.IGNORECASE
+)
+"""Names that are public, unless they select one of several secrets, as in `password_db`."""
+_LIST_NAME = re.compile(r"(?:password|token|secret|key)s$", re.IGNORECASE)
+_PLACE_OR_DATE = re.compile(
+    r"https?://[\w.:-]++/?|\.?(?:[a-z\d-]++\.)+(?:[a-z]{2,12}|\d{1,3})(?::\d++)?|\d{4}-\d\d-\d\d(?:[T ][\d:.+Z-]++)?"
+)
+_NESTED = re.compile(r"[={\n]|://|^[^:@]++:[^@]++@(?:.*@)?(?:tcp\(|[\w.-]++[:/])")
+"""A sign that a value has parts of its own."""
 _LONG_RUN = re.compile(r"[A-Za-z0-9]{20}")
 _URL_IN_TEXT = re.compile(r"""(?<![\w+.-])([\w+.-]++)://([^/?#\s"]*+)([^?#\s"]*+)[^\s"]*+""")
 _SERVER_SCHEME = re.compile(r"sql|postgres|maria|mongo|redis|amqp|oracle|snowflake|clickhouse|s3|ftp|file")
@@ -52,8 +63,8 @@ class _Field(NamedTuple):
     name: str
     value: str
     before: str
-    is_in_secret: bool = False
-    """Whether the name of an enclosing object is secret."""
+    parent: str = ""
+    """The nearest secret name of an enclosing object."""
 
 
 def find(value: str, depth: int = 0) -> Iterator[Secret]:
@@ -91,14 +102,27 @@ def _parts(text: str, depth: int) -> Iterator[Secret]:
 
 
 def _of_fields(fields: list[_Field], depth: int) -> Iterator[Secret]:
-    public = "/".join(field.value for field in fields if _PUBLIC_NAME.search(field.name))
-    for name, value, before, is_in_secret in fields:
-        is_key = _KEY_NAME.search(name) and randomness.is_random(value)
-        may_be_secret = is_in_secret or is_key or _is_secret_name(name) or _is_token(value)
-        if may_be_secret and not _PUBLIC_NAME.search(name):
-            yield from _of_secret(Secret(value, before=before, is_whole=True), public, depth)
-        elif any(sign in value for sign in ("=", "://", "{", "\n")):
-            yield from _parts(value, depth + 1)
+    named = [field for field in fields if _OWNER_NAME.search(field.name) or _PUBLIC_NAME.search(field.name)]
+    public = "/".join(field.value for field in named if not _is_secret(field))
+    for field in fields:
+        if _is_secret(field):
+            yield from _of_secret(Secret(field.value, before=field.before, is_whole=True), public, depth)
+            if field.value.isdigit() and randomness.is_random(field.value) and _is_the_secret(field.name):
+                yield Secret(field.value)
+        elif _NESTED.search(field.value):
+            yield from _parts(field.value, depth + 1)
+
+
+def _is_secret(field: _Field) -> bool:
+    name, value, _, parent = field
+    if _PUBLIC_NAME.search(name) or (_PLACE_OR_DATE.fullmatch(value) and not _is_the_secret(name)):
+        return False
+    is_random = randomness.is_generated(value) and not value.isdigit() and not _URL_IN_TEXT.match(value)
+    if _OWNER_NAME.search(name):
+        return is_random and bool(secret_names.SECRET.search(name) or _LIST_NAME.search(parent))
+    if is_random and (parent or _KEY_NAME.search(name)):
+        return True
+    return _is_secret_name(name, value) or _is_token(value)
 
 
 def _of_secret(in_place: Secret, public: str, depth: int) -> Iterator[Secret]:
@@ -113,15 +137,20 @@ def _of_url(url: re.Match[str]) -> Iterator[Secret]:
     """Yield the password of a URL, and the tokens in its path or in place of its user. Its query consists of pairs."""
     scheme, authority, path = url.groups()
     yield from (each for each in own_secrets.passwords(url[0]) if each.text != "x-oauth-basic")
-    if _SERVER_SCHEME.search(scheme):  # hosting services generate the names of users and databases
-        return
     user, _, password = authority.rpartition("@")[0].partition(":")
-    candidates = re.split("[/:@;]", path)
-    if not randomness.is_random(password):
-        candidates.append(user)
-    if not scheme.startswith("http"):  # Apprise may have a token in place of the host
-        candidates.append(authority)
-    candidates += re.split("[?#&]", url[0])[1:]
+    parameters = re.split("[?#&]", url[0])[1:]
+    pairs = (parameter.partition("=") for parameter in parameters)
+    has_secret = password or any(
+        _is_the_secret(name) and _is_secret(_Field(name, value, "")) for name, _, value in pairs
+    )
+    if _SERVER_SCHEME.search(scheme):  # hosting services generate the names of users and databases
+        candidates = [] if has_secret else [user]
+    else:
+        candidates = parameters if randomness.is_random(password) else [*parameters, user]
+        if not has_secret:
+            candidates += re.split("[/:@;]", path)
+        if not has_secret and not scheme.startswith("http"):  # Apprise may have a token in place of the host
+            candidates.append(authority)
     for part in candidates:
         if "=" in part.rstrip("="):
             continue
@@ -129,8 +158,13 @@ def _of_url(url: re.Match[str]) -> Iterator[Secret]:
             yield from (Secret(part), Secret(unquote(part)))
 
 
-def _is_secret_name(name: str) -> bool:
-    return bool(masks.SECRET.search(name) or _SECRET_NAME.search(name))
+def _is_secret_name(name: str, value: str = "") -> bool:
+    return secret_names.is_secret(name, value) or bool(_SECRET_NAME.search(name))
+
+
+def _is_the_secret(name: str) -> bool:
+    """Return whether a name is about the secret itself, unlike `cookie_domain`."""
+    return secret_names.ends_with_secret(name) or bool(_SECRET_NAME.search(name) or _KEY_NAME.search(name))
 
 
 def _is_token(text: str) -> bool:
@@ -155,16 +189,25 @@ def _pairs(text: str) -> Iterator[_Field]:
 def _json_fields(text: str) -> list[_Field]:
     with suppress(ValueError, RecursionError):
         if text.lstrip().startswith(("{", "[")):
-            return list(_walk(json.loads(text, strict=False, parse_int=str), "", is_in_secret=False))
+            return list(_walk(json.loads(text, strict=False, parse_int=Decimal), "", ""))
     return []
 
 
-def _walk(value: Any, name: str, *, is_in_secret: bool) -> Iterator[_Field]:
+def _walk(value: Any, name: str, parent: str) -> Iterator[_Field]:
     if isinstance(value, str):
-        yield _Field(name, value, f'{name}": "', is_in_secret)
+        yield _Field(name, value, f'{name}": "', parent)
+    elif isinstance(value, Decimal):
+        yield _Field(name, str(value), f'{name}": ', parent)
     elif isinstance(value, list):
         for item in value:
-            yield from _walk(item, name, is_in_secret=is_in_secret)
+            yield from _walk(item, name, parent)
     elif isinstance(value, dict):
+        if _is_secret_name(name):
+            parent = name
+        labels = [item for key, item in value.items() if key.lower() in ("name", "key") and isinstance(item, str)]
+        label = next((each for each in labels if _is_secret_name(each) and not randomness.is_random(each)), "")
         for key, item in value.items():
-            yield from _walk(item, key, is_in_secret=is_in_secret or _is_secret_name(name))
+            if item is label and "value" in map(str.lower, value):
+                continue
+            for field in _walk(item, key, parent):
+                yield field._replace(name=label) if label and field.name.lower() == "value" else field

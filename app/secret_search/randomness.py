@@ -6,6 +6,7 @@ from functools import cache
 from typing import Any
 
 from app.secret_search import escapes, skeletons
+from punctual.text import random_parts
 
 MIN_LENGTH = 16
 """Characters from which a random text is searched in pieces."""
@@ -19,10 +20,11 @@ _PRIVATE_NUMBERS = ("d", "p", "q", "dmp1", "dmq1", "iqmp", "private_value", "x")
 _KEY_START = re.compile(r"\A\s*+(?:MII|b3BlbnNzaC1rZXktdjE).{0,70}")
 """The first line of an RSA or OpenSSH key. That of a key on an elliptic curve contains the secret."""
 
-_NAME = r"(?:[a-z]{1,15}|[A-Z]{1,15}|[a-z]{0,15}(?:[A-Z][a-z]{2,14}){1,6})"
-_WORD = re.compile(rf"{_NAME}?\d{{0,8}}|\d{{1,4}}[a-z]{{1,3}}")
-_RUN = re.compile(r"[A-Za-z0-9]+")
-_SYMBOL = re.compile(r"[!#$%&()*+<>?@^`|~]")
+_CAMEL_CASE = r"[A-Z]?[a-z]{0,15}+(?:[A-Z][a-z]{2,14}+){1,6}"
+_WORD = r"(?:[A-Z]?[a-z]{2,15}|[A-Z]{2,15}|20\d\d)\d{0,4}(?![A-Za-z0-9])"
+_WORDS = re.compile(rf"(?<![A-Za-z0-9])(?:(?:{_WORD}|{_CAMEL_CASE})[-_.]?)+")
+_VOWEL = re.compile(r"[aeiouy]", re.IGNORECASE)
+_SYMBOL = re.compile(r"""[!"#$%&'()*+;<>?[\\\]^`{|}~]""")
 _PREFIX = re.compile(r"\A(?:[A-Za-z][a-z]{1,14}[-_.:=])+")
 _JWT_START = re.compile(r"(?<![\w-])eyJ[\w=-]++\.[\w=-]*+\.")
 _HOST_IN_TEXT = re.compile(r"(?<![\w.-])(?:[a-z0-9-]++\.)+[a-z]{2,12}(?![\w.-])")
@@ -31,7 +33,14 @@ _REPETITION = re.compile(r"(.)\1{5,}")
 
 def is_random(text: str) -> bool:
     """Return whether a text has more than words, short numbers and host names."""
-    return not all(map(_WORD.fullmatch, _RUN.findall(_HOST_IN_TEXT.sub(" ", text))))
+    text = _HOST_IN_TEXT.sub(" ", text).encode("ascii", "replace").decode()
+    return random_parts.is_random(text)
+
+
+def is_generated(text: str) -> bool:
+    """Return whether a text is random, or a password whose symbols leave only short runs of letters and digits."""
+    signs = len(set(_SYMBOL.findall(text))) + any(map(str.isdigit, text))
+    return is_random(text) or (signs > 1 and len(text) >= random_parts.MIN_LENGTH and " " not in text)
 
 
 def find(secret: str) -> Iterator[str]:
@@ -41,9 +50,16 @@ def find(secret: str) -> Iterator[str]:
     rest = PEM.sub(" ", secret)
     for public in (_JWT_START, _HOST_IN_TEXT, _REPETITION):
         rest = public.sub(" ", rest)
-    for word in rest.split():
-        if len(word) >= MIN_LENGTH and (is_random(word) or len(set(_SYMBOL.findall(word))) > 1):
+    for word in _WORDS.sub(_without_piece, rest).split():
+        if len(word) >= MIN_LENGTH and is_generated(word):
             yield _PREFIX.sub("", word)
+
+
+def _without_piece(words: re.Match[str]) -> str:
+    """Drop words that would be a piece by themselves. Random texts have shorter ones, or ones with few vowels."""
+    is_piece = len(skeletons.of(words[0])) >= skeletons.MIN_PIECE
+    has_vowels = 4 * len(_VOWEL.findall(words[0])) >= sum(map(str.isalpha, words[0]))
+    return " " if is_piece and has_vowels else words[0]
 
 
 def public_lines(secret: str) -> set[str]:

@@ -12,6 +12,7 @@ import textwrap
 from urllib.parse import quote, quote_plus
 
 import pytest
+import requests
 from cryptography.hazmat.primitives import serialization as keys
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
@@ -98,6 +99,21 @@ ORDINARY = f"{HOST} reporting_user_1 shop_production_2090 require Bearer true 54
         (json.dumps({"host": HOST, "d": TOKEN}), TOKEN),
         (b64(json.dumps({"host": HOST, "secret": PASSWORD})), PASSWORD),
         (json.dumps(ACCOUNT, indent=2), KEY),
+        (json.dumps({"password_db": PASSWORD, "auth_user": "reporting_user_1"}), PASSWORD),
+        (json.dumps({"token_prod_db": PASSWORD}), PASSWORD),
+        (json.dumps({"passwords": {"db": PASSWORD, "mail": TOKEN}}), PASSWORD),
+        (json.dumps({"passwords": {"db": PASSWORD, "mail": TOKEN}}), TOKEN),
+        (json.dumps({"passwords": {"db": "aB3$x!7q#Lm2"}}), "aB3$x!7q#Lm2"),
+        (json.dumps({"PUBLIC_API_SECRET": PASSWORD}), PASSWORD),
+        (json.dumps([{"name": "DB_HOST", "value": HOST}, {"name": "DB_PASSWORD", "value": PASSWORD}]), PASSWORD),
+        (json.dumps({"db": f"reporting_user_1:{PASSWORD}@tcp({HOST})/d"}), PASSWORD),
+        (json.dumps({"password": 8372619405, "port": 5432}), "8372619405"),
+        (json.dumps({"password": "correct.horse.battery"}), "correct.horse.battery"),
+        (f"https://{HOST}/a?appid={TOKEN}", TOKEN),
+        (f"https://{HOST}/a?code={PASSWORD}", PASSWORD),
+        (f"https://{HOST}/{TOKEN}?thread={token(24)}", TOKEN),
+        (f"https://{TOKEN}:x-oauth-basic@{HOST}/a", TOKEN),
+        (f"rediss://{TOKEN}@{HOST}:6379", TOKEN),
     ],
     ids=lambda text: text[:30],
 )
@@ -109,6 +125,29 @@ def test_a_secret_part_is_masked_like_the_whole_and_ordinary_parts_stay(value, p
     assert mask(ORDINARY) == ORDINARY
 
 
+@pytest.mark.parametrize(
+    ("template", "ordinary"),
+    [
+        ('{"credentials": {"key": "TOKEN", "a": "%s"}}', "production-eu analytics_prod COMPUTE_WH 2027-01-08"),
+        ('{"credentials": {"key": "TOKEN", "client_id": "%s", "db": "%s"}}', "d8f7g6h5j4k3l2"),
+        ('{"auth": {"client_secret": "TOKEN", "a": "%s"}}', f"shop.eu.auth0.com https://api.shop.com {HOST}:5432"),
+        ('{"token": "TOKEN", "token_expiry": "%s"}', "2027-01-08T16:00:00.123456Z 1799424000"),
+        ('{"token": "TOKEN", "appId": "%s", "public_key": "%s"}', "72f988bf-86f1-41af-91ab-2d7cd011db47"),
+        ('{"token": "TOKEN", "repository": "%s"}', "git@example.com:acme/shop.git mailto:ops@example.com"),
+        ("A=TOKEN\nSESSION_COOKIE_DOMAIN=%s", "shop.example.com .shop.example.com"),
+        ("https://x:TOKEN@git.example.com/acme/%s", "i18n-service e2e-test-suite appA1b2C3d4E5f6G7"),
+        ("https://example.com/%s?token=TOKEN", "sales_v2b_eu.csv 72f988bf-86f1-41af-91ab-2d7cd011db47"),
+        ("https://example.com/v0/%s?a=1&api_key=TOKEN", "appA1b2C3d4E5f6G7"),
+        ('[{"key": "%s", "value": "TOKEN"}]', "DB_PASSWORD"),
+        ("postgres://%s:TOKEN@db/%s", "d8f7g6h5j4k3l2"),
+    ],
+)
+def test_the_ordinary_parts_of_a_structured_secret_stay(template, ordinary):
+    for part in ordinary.split():
+        mask = search(template.replace("%s", part).replace("TOKEN", TOKEN)).mask
+        assert mask(f"{part} {TOKEN}") == f"{part} ***"
+
+
 @pytest.mark.parametrize("indent", [None, 2])
 def test_a_parsed_service_account_shows_all_but_its_key(indent):
     assert search(json.dumps(ACCOUNT, indent=indent)).mask(str(ACCOUNT)) == str(ACCOUNT | {"private_key": "***"})
@@ -118,6 +157,36 @@ def test_an_ordinary_password_is_masked_only_after_its_name():
     mask = search('{"user": "shop", "password": "sunshine"}', "host=db password=winter").mask
     assert mask("sunshine {'password': 'sunshine'}") == "sunshine {'password': '***'}"
     assert mask("winter password=winter") == "winter password=***"
+    assert search('{"user": "shop", "pin": 4821}').mask("4821 {'pin': 4821}") == "4821 {'pin': ***}"
+
+
+OWN_ESCAPES = [
+    *"\\'\"%=&; aZ7ä",
+    "%5C",
+    "%5c",
+    "%22",
+    "%27",
+    "%25",
+    "=22",
+    "=5C",
+    "&quot;",
+    "&#39;",
+    "u0022",
+    "x27",
+    "134",
+]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_secret_that_contains_escapes_is_masked_in_data_and_output(seed):
+    chance = random.Random(seed)
+    secrets = ["Xk7%5Cq9ZpLm", "Xk7'%22pLm9", 'Tr0ub"=22x', "%5C" * 80, quote(token(16, PRINTABLE, seed), safe="")]
+    secrets += ["Xk7q" + "".join(chance.choices(OWN_ESCAPES, k=length)) + "pLm9" for length in (2, 4, 8, 16, 150)]
+    for secret in secrets:
+        for found in (search(secret), search(secret, finds_pieces=False)):
+            for text in (secret, json.dumps(secret)[1:-1]):
+                assert found.mask(f"<{text}>") == "<***>"
+        assert in_chunks(MaskedStream(search(secret)), f"<{secret}>", chance, 9) == "<***>"
 
 
 @pytest.mark.parametrize("secret", ["k9'Tr4w2xpLq", "a b$c\"d'e\\f!9", "\\\\\\'x7Kq'\\", "pä55\twörd😀9"])
@@ -138,6 +207,23 @@ def test_an_escaped_secret_is_masked_in_data(length, encode):
     for seed in range(5 if length < 1000 else 1):
         secret = token(length, PRINTABLE + " ä", seed)
         assert len(search(secret, finds_pieces=False).mask(encode(secret))) < 16
+
+
+@pytest.mark.parametrize(
+    "encode",
+    [
+        lambda text: requests.Request("GET", f"https://example.com/?{text}").prepare().url.partition("?")[2],
+        requests.utils.requote_uri,
+        lambda text: html.escape(text, quote=False),
+        lambda text: html.escape(text).replace("&#x27;", "&#39;"),
+    ],
+)
+@pytest.mark.parametrize(
+    "secret", [token(301, PRINTABLE.replace("%", "")), "it's <b> & more, " * 20 + "ends", "!@$^&*<'" * 40], ids=len
+)
+@pytest.mark.parametrize("finds_pieces", [False, True])
+def test_a_long_secret_is_masked_if_only_some_of_its_characters_are_escaped(encode, secret, finds_pieces):
+    assert search(secret, finds_pieces=finds_pieces).mask(f"a {encode(secret)} b") == "a *** b"
 
 
 @pytest.mark.parametrize(
@@ -183,6 +269,10 @@ def test_data_is_searched_for_whole_values_and_lines_only():
         ("the quarterly report is ready for review", "the quarterly report is ready."),
         ("ProductionDatabasePassword2090", "ProductionDatabase"),
         (f"{TOKEN}{'0' * 20}", "0" * 30),
+        ("MyCompanyDatabase#2027!", "MyCompanyDatabase connected"),
+        ("postgres://app:AcmeAnalytics_2027x9@db/acme", "schema AcmeAnalytics ready"),
+        (f"AcmeAnalytics{TOKEN}", "schema AcmeAnalytics ready"),
+        (f"{TOKEN}_NIGHTLY_export_2027", "nightly NIGHTLY export 2027"),
     ],
     ids=lambda text: text[:20],
 )
@@ -264,6 +354,14 @@ def test_a_line_that_ends_with_a_secret_is_shown_at_once():
     stream = MaskedStream(search(TOKEN, token(300) + "=="))
     lines = [f"a {TOKEN}\n", f"b {token(300)}==\n", f"c {TOKEN[:30]}\n", f"{TOKEN[30:33]}\n"]
     assert list(map(stream.add, lines)) == ["a ***\n", "b ***\n", "c ***\n", "***\n"]
+
+
+@pytest.mark.parametrize("text", ["Connecting to the database\n", "Connecting to the database\n..."])
+def test_a_long_compound_secret_holds_back_no_finished_line(text):
+    secret = json.dumps({"database": {"host": HOST, "password": TOKEN, "note": "x " * 120}})
+    stream = MaskedStream(search(secret))
+    assert stream.add(text) == text
+    assert stream.add(f" {secret[:150]}") + stream.add(f"{secret[150:]}\n") == ' {"***\n'
 
 
 @pytest.mark.parametrize("unit", [TOKEN, TOKEN[:20], TOKEN[:9], "a", ".", "\\"])
