@@ -51,7 +51,7 @@ _PAIR = re.compile(
     re.VERBOSE | re.MULTILINE,
 )
 """A name and its value in a connection string, a query, `.netrc`, or a line of `.env`, INI or YAML."""
-_LOGIN = re.compile(
+_LOGIN_LINE = re.compile(
     r"(?:[^:\s]++:[\d*]++:[^:\s]++:)?([\w.@+*-]{1,64}:)(?!//)(\S+?)(?:@(?:tcp\(|[\w.-]{1,99}[:/])\S*+)?"
 )
 """A user and a password, also in `.pgpass` or before a host."""
@@ -91,7 +91,7 @@ def _parts(text: str, depth: int) -> Iterator[Secret]:
     for line in lines:
         if header := _HEADER.fullmatch(line):
             yield from _of_secret(Secret(header[1]), "", depth)
-        elif "://" not in line and (login := _LOGIN.fullmatch(line)):
+        elif "://" not in line and (login := _LOGIN_LINE.fullmatch(line)):
             yield from _of_secret(Secret(login[2], before=login[1], is_whole=True), login[1], depth)
         elif len(lines) > 1 and not _PAIR.search(line) and _is_token(line):
             yield Secret(line)
