@@ -67,7 +67,9 @@ class Search:
     def mask(self, text: str, length: int | None = None) -> str:
         """Return a text with masks. `length` truncates it. A secret that this cuts in two is masked too."""
         spans = self.find(text, skeletons.of(text) if self.uses_skeletons else b"")
-        return replace(text, spans, 0, len(text) if length is None else length) if spans else text[:length]
+        if not spans:
+            return text[:length]
+        return replace(text, spans, 0, len(text) if length is None else length)
 
     def safe_end(self, text: str) -> int:
         """Return a position that is inside no secret, if the text may begin and end inside of one."""

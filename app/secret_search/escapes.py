@@ -85,7 +85,7 @@ def max_length(text: str) -> int:
 
 
 def spellings(text: str) -> set[str]:
-    """Return a text as the usual encoders write it. They need no spelling of their own if they only add punctuation."""
+    """Return a text as the usual encoders write it. An encoder that only adds punctuation is left out."""
     in_json = json.dumps(text)[1:-1]
     in_urls = {quote(each, safe=safe, errors="replace") for each in (text, in_json) for safe in ("", "/", "!'()*")}
     in_urls.add(quote_plus(text, errors="replace"))
