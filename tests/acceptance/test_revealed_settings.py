@@ -1,4 +1,4 @@
-"""Code that reveals Punctual's own secrets shows none of them in output, errors or the worker's log."""
+"""Code that reveals Punctual's own secrets shows none of them in output, results, errors or the worker's log."""
 
 import os
 
@@ -79,31 +79,31 @@ def test_a_function_reveals_no_key_in_any_executor(stack):
         assert [half for half in HALVES if half in str(run)] == []
 
 
-def test_a_result_stays_whole_and_a_celery_call_reveals_no_key_in_the_log(stack):
+def test_neither_a_result_nor_the_log_of_a_celery_call_reveals_the_key(stack):
     def logs():
         return "".join(stack.tail(name, number, lines=10**6) for name, number in stack.nodes if name == "worker")
 
-    assert ended(stack, stack.create(target="own.call", schedule=NOW))["result"] == KEY
+    assert ended(stack, stack.create(target="own.call", schedule=NOW))["result"] == "***"
     poll(lambda: "raised unexpected" in logs(), within=WITHIN, every=0.2)
     assert "split ***" in logs()
     assert "imported ***" in logs()
     assert [half for half in HALVES if half in logs()] == []
 
 
-def test_a_command_keeps_the_key_only_in_its_result(stack):
+def test_a_command_reveals_no_key_although_it_prints_it_in_halves(stack):
     argv = ["sh", "-c", 'printf %s "$1"; sleep 2; echo "$2"; exit $0']
     good, bad = (stack.create(target="shell.run", args=[[*argv, code, *HALVES]], schedule=NOW) for code in "01")
     run = ended(stack, good)
-    assert (run["output"], run["result"]["stdout"]) == ("***\n", f"{KEY}\n")
+    assert (run["output"], run["result"]["stdout"]) == ("***\n", "***\n")
     assert ended(stack, bad)["error"]["message"] == "*** (sh ended with code 1)"
 
 
-def test_a_response_stays_whole_but_not_the_message_that_quotes_it(stack):
+def test_a_response_and_the_message_that_quotes_it_reveal_no_key(stack):
     with receivers.echo() as server:
         kwargs = {"url": server.url, "headers": {"X": KEY}}
         good = ended(stack, stack.create(target="http.request", kwargs=kwargs, schedule=NOW))
         bad = ended(stack, stack.create(target="http.request", kwargs=kwargs | {"expect": [204]}, schedule=NOW))
-    assert KEY in good["result"]["body"]
+    assert "X: ***\n" in good["result"]["body"]
     assert "***" in bad["error"]["message"]
     assert HALVES[0] not in bad["error"]["message"]
 
