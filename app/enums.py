@@ -77,42 +77,21 @@ class Health(StrEnum):
 
 
 class ObstacleKind(StrEnum):
-    """Why the next run of a task cannot succeed: see docs/guides/troubleshooting.md#a-task-shows-cannot-run."""
+    """Why the next run of a task cannot succeed: see `app.tasks.system.problems`."""
 
     NO_WORKER = "no_worker"
-    """Outage: A queue has active tasks or waiting runs but no worker, or a connected app has lost its workers.
-    Fix: Start a worker for the queue, or move its tasks."""
     UNKNOWN_TARGET = "unknown_target"
-    """No worker of the queue has the target.
-    Fix: Correct the task's target or queue, or add the module to `PUNCTUAL_TASK_MODULES` and reload."""
     BROKEN_MODULE = "broken_module"
-    """A worker failed to import a task module, so its targets are missing. Fix: Correct the module, and reload."""
     ARGUMENTS = "arguments"
-    """The names or the number of arguments do not match the function. Fix: Edit the task or the function."""
     SECRET = "secret"  # noqa: S105 - the name of a kind
-    """A secret no longer exists, has no value on the workers, or may not be sent to this receiver.
-    Fix: Set the secret again, with the receiver's host."""
     COMMANDS_OFF = "commands_off"
-    """The task runs a shell command, but the workers allow none. Fix: Set `PUNCTUAL_SHELL=on` for the workers."""
     PRIVATE_ADDRESS = "private_address"
-    """The URL has a private IP address or `localhost`, but the workers allow none.
-    Fix: Set `PUNCTUAL_HTTP_ALLOW_PRIVATE=on`, if you trust everyone who can create tasks."""
     PLACEHOLDER = "placeholder"
-    """The task uses `{{caused_by.…}}`, but its schedule type is not `after`.
-    Fix: Remove the placeholder, or change the schedule."""
     MISSING_FILE = "missing_file"
-    """A command's program or working directory is missing. Only `punctual server` checks this.
-    Fix: Correct the command, or provide the file."""
     PREDECESSOR_FAILING = "predecessor_failing"
-    """The task waits for its upstream task to succeed, but that task's last run failed.
-    Fix: Repair that task, and retry its run."""
     PREDECESSOR_PAUSED = "predecessor_paused"
-    """The upstream task, or an awaited task, is paused. Fix: Resume it."""
     PREDECESSOR_DELETED = "predecessor_deleted"
-    """The upstream task is deleted. Fix: Restore it, or change this task's schedule."""
     AWAITED_TASK = "awaited_task"
-    """The task waits for a task that was renamed or deleted, or has ended.
-    Fix: Correct the names in `kwargs`, or restore that task or extend its schedule."""
 
 
 class Wait(StrEnum):
@@ -239,7 +218,7 @@ class IncidentKind(StrEnum):
     MISSED = "missed"
     """A slot was not fired, or its run expired. Closed when a later slot is fired in time and does not expire."""
     PAUSED = "paused"
-    """Punctual paused the task. Closed when the task is resumed."""
+    """Punctual paused the task, or has a problem itself. Closed when the task is resumed, or the problem ends."""
 
 
 class IncidentSubject(StrEnum):
@@ -256,11 +235,13 @@ class IncidentSubject(StrEnum):
     MISSED_RUN = "missed_run"
     PAUSED_TASK = "paused_task"
 
-    # The system's own problems. Their kind is `paused`, see `app.tasks.system.problem_tasks`.
+    # The system's own problems. Their kind is `paused`, see `app.tasks.system.problem_incidents`.
+    BACKUP = "backup"
     BROKER = "broker"
     BROKER_OF_WORKERS = "broker_of_workers"
     """Only the workers of some queues lack the broker. An outage for all processes is graver."""
     CLOCK = "clock"
+    CONTACT = "contact"
     DISPUTED_CLOCK = "disputed_clock"
     DISK = "disk"
     DUPLICATE_MACHINE = "duplicate_machine"
@@ -288,6 +269,9 @@ TASK_SUBJECTS = (
     IncidentSubject.SLOW_RUN,
 )
 
+WITHOUT_TASK = tuple(each for each in IncidentSubject if each not in {*TASK_SUBJECTS, IncidentSubject.SYSTEM_TASK})
+"""The subjects whose incidents have no task."""
+
 
 def is_system_problem(subject: str) -> bool:
     """Return whether an incident is about Punctual itself, and not about a task of a user."""
@@ -300,7 +284,7 @@ class Resolution(StrEnum):
     RECOVERED = "recovered"
     TASK_DELETED = "task_deleted"
     EXPIRED = "expired"
-    """The task has no slot left that could show a recovery."""
+    """No slot of the task, or no delivery to the contact, is left that could show a recovery."""
     DISMISSED = "dismissed"
     """A person closed the incident."""
 

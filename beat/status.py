@@ -17,7 +17,7 @@ from prometheus_client import Metric
 from app import clock, db
 from app.broker import alarms, publisher
 from app.enums import NodeKind
-from app.monitoring import broker_outages, bursts, disks, nodes
+from app.monitoring import backups, broker_outages, bursts, disks, nodes
 from app.notifications import contacts
 from app.telemetry import metrics_server
 from beat import pacing
@@ -52,6 +52,7 @@ class BeatStatus:
         """By how much PostgreSQL's clock is ahead of this machine's, at least. Negative if it is behind."""
         self.busy = pacing.BusyPeriod()
         self.disks = disks.Watch()
+        self.backups = backups.Watch()
         self.has_write_error = False
 
     def now(self) -> datetime:
@@ -98,7 +99,7 @@ class BeatStatus:
         details = self.health() | {"problems": problems, "clock_ahead": clock_ahead, **contacts.announcement()}
         details["lacks_broker"] = _lacks_broker(self.publishers)
         details[broker_outages.ALARM] = alarms.alarm.is_on
-        details |= self.disks.announcement()
+        details |= self.disks.announcement() | self.backups.announcement()
         if busy_since := self.busy.since(time_):
             details[bursts.BUSY_SINCE] = busy_since.timestamp()
         nodes.announce(None, NodeKind.BEAT, NAME, uptime, details)

@@ -59,6 +59,7 @@ class Lock(IntEnum):
     SPLIT = 7_403_212
     VANISHED_NODES = 7_403_214
     REPORT_RUNS = 7_403_220
+    PROBLEMS = 7_403_221
 
 
 def transaction(actor: object = None) -> AbstractContextManager[Session]:

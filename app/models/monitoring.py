@@ -124,13 +124,14 @@ class Rollup(Base):
 
 
 class Incident(Base):
-    """A problem of a task, from its first occurrence until it is resolved, and the notifications about it."""
+    """A problem of a task or the system, from its first occurrence until it is resolved, and its notifications."""
 
     __tablename__ = "incidents"
 
     id: Mapped[UUID] = mapped_column(primary_key=True)
     task_id: Mapped[UUID]
     task_name: Mapped[str]
+    """For a subject in `WITHOUT_TASK`, these two identify the problem."""
     kind: Mapped[str]
     subject: Mapped[str] = mapped_column(nullable=True)
     """Its gravest problem that has not ended, see `IncidentSubject`."""
@@ -140,8 +141,10 @@ class Incident(Base):
     """The first affected slot."""
     note: Mapped[str | None]
     """The reason for the incident, unless the error of its run explains it. So a failed call has one."""
+    remedy: Mapped[str | None]
     cause: Mapped[str | None]
     """The cause, which incidents of several tasks may share: see `app.monitoring.causes`. Null if unknown."""
+    cause_code: Mapped[str | None]
     occurrences: Mapped[int]
     """Number of affected runs or slots."""
     reopened: Mapped[int] = mapped_column(server_default="0")
@@ -157,6 +160,8 @@ class Incident(Base):
     """When a run last failed, if Celery calls have failed too."""
     closed_at: Mapped[datetime | None]
     resolution: Mapped[str | None]
+    due_resolution: Mapped[str | None]
+    """Set once a problem without a task has ended. If it has ended before, its incident closes only after a while."""
     notify_pending: Mapped[bool] = mapped_column(server_default=true())
     """Whether the notifier has not yet handled the latest opening or closing of the incident."""
     changed_at: Mapped[datetime]
@@ -169,6 +174,10 @@ class Incident(Base):
     @property
     def is_system_problem(self) -> bool:
         return enums.is_system_problem(self.subject)
+
+    @property
+    def details(self) -> str | None:
+        return f"{self.note} {self.remedy}" if self.remedy else self.note
 
     @property
     def awaits_notification(self) -> bool:

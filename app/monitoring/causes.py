@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from app import redaction
 
@@ -34,6 +34,12 @@ PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
 has its errors only as text."""
 
 
+class Cause(NamedTuple):
+    code: str
+    """Decides how the product treats the cause, so that its text may change."""
+    text: str
+
+
 def failure_cause(error: Mapping[str, Any]) -> str | None:
     """Return the cause of a failed run if a host failed. Otherwise the cause is unknown.
 
@@ -50,51 +56,55 @@ def failure_cause(error: Mapping[str, Any]) -> str | None:
     return None
 
 
+def of_failure(error: Mapping[str, Any]) -> Cause | None:
+    text = failure_cause(error)
+    return Cause("host", text) if text else None
+
+
 def late_run_cause(
     stage: str, queue: str, served: Collection[str], missing_target: str | None = None, *, is_misrouted: bool = False
-) -> str | None:
+) -> Cause | None:
     """Return why a run started late. `stage` is the first step that was late, `served` has the queues with workers.
 
     A run is misrouted if the workers of another queue have its missing target.
     """
-    if stage == "stopped":
-        return MISSED_CAUSE
-    if stage == "fired":
-        return LATE_BEATS
-    if stage == "published":
-        return LATE_BROKER
+    if stage in OF_STAGE:
+        return OF_STAGE[stage]
     if queue not in served:
-        return f"Queue {queue} has no worker"
+        return no_worker(queue)
     if missing_target:
         subject = f"No worker of queue {queue}" if is_misrouted else "No worker"
-        return f"{subject} has the target {missing_target}"
-    return None if stage == "held" else f"Queue {queue} is behind"  # see HELD_NOTE
+        return Cause("unknown_target", f"{subject} has the target {missing_target}")
+    return None if stage == "held" else Cause("queue_behind", f"Queue {queue} is behind")  # see HELD_NOTE
 
 
 HELD_NOTE = "Its previous run had not ended."
 """Why a run started late that waited for another run of its task. Other tasks do not share this cause."""
 
-MISSED_CAUSE = "No beat was running"
+NO_BEAT = Cause("no_beat", "No beat was running")
 """The cause of missed slots, and of runs that caught up after a stop."""
 
-LATE_BEATS = "Beats were late"
-LATE_BROKER = "The broker did not accept messages in time"
-NO_CONNECTIONS = "PostgreSQL had no free connections"
-NO_WRITES = "PostgreSQL accepted no writes"
+LATE_BEATS = Cause("late_beats", "Beats were late")
+LATE_BROKER = Cause("late_broker", "The broker did not accept messages in time")
+NO_CONNECTIONS = Cause("no_connections", "PostgreSQL had no free connections")
+NO_WRITES = Cause("no_writes", "PostgreSQL accepted no writes")
+
+OF_STAGE = {"stopped": NO_BEAT, "fired": LATE_BEATS, "published": LATE_BROKER}
+
+OF_PUNCTUAL = {cause.code for cause in (*OF_STAGE.values(), NO_CONNECTIONS, NO_WRITES)}
+"""The codes of the causes that a pause of their tasks would not relieve."""
 
 
-def outage_cause(length: timedelta) -> str:
+def no_worker(queue: str) -> Cause:
+    return Cause(f"no_worker:{queue}", f"Queue {queue} has no worker")
+
+
+def outage_cause(length: timedelta) -> Cause:
     if length < timedelta(minutes=2):
-        return f"{NO_WRITES} for {length.total_seconds():.0f} s"
-    return f"{NO_WRITES} for {length / timedelta(minutes=1):,.0f} min"
+        return NO_WRITES._replace(text=f"{NO_WRITES.text} for {length.total_seconds():.0f} s")
+    return NO_WRITES._replace(text=f"{NO_WRITES.text} for {length / timedelta(minutes=1):,.0f} min")
 
 
-def absence_cause(machines: Sequence[str]) -> str:
-    if len(machines) == 1:
-        return f"Machine {machines[0]} was absent"
-    return f"Machines {', '.join(machines)} were absent"
-
-
-def is_of_punctual(cause: str | None) -> bool:
-    """Return whether a pause of its tasks would not relieve a cause."""
-    return cause is not None and cause.startswith((MISSED_CAUSE, LATE_BEATS, LATE_BROKER, NO_CONNECTIONS, NO_WRITES))
+def absence_cause(machines: Sequence[str]) -> Cause:
+    text = f"Machines {', '.join(machines)} were absent" if machines[1:] else f"Machine {machines[0]} was absent"
+    return Cause("machine_absent", text)

@@ -38,7 +38,7 @@ class Outage(NamedTuple):
     end: datetime
 
     @property
-    def cause(self) -> str:
+    def cause(self) -> causes.Cause:
         return causes.outage_cause(self.end - self.start)
 
     def has_delayed(self, slot: datetime | None) -> bool:
@@ -102,11 +102,12 @@ def correct_causes(session: Session) -> int:
         Incident.subject != IncidentSubject.SLOW_RUN,
         Incident.last_seen_at >= outage.start,
         Incident.last_slot.between(outage.start - MARGIN, outage.end + MARGIN),
-        Incident.cause.is_distinct_from(outage.cause),
+        Incident.cause.is_distinct_from(outage.cause.text),
     )
     ids = session.scalars(wrong.limit(BATCH).with_for_update(skip_locked=True)).all()
     if ids:
-        db.execute(session, update(Incident).where(Incident.id.in_(ids)).values(cause=outage.cause, note=None), {})
+        values = {"cause": outage.cause.text, "cause_code": outage.cause.code, "note": None}
+        db.execute(session, update(Incident).where(Incident.id.in_(ids)).values(values), {})
     return len(ids)
 
 

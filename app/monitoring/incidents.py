@@ -1,4 +1,4 @@
-"""Incidents: lasting problems of a task. Each task has at most one open incident of each kind.
+"""Incidents: lasting problems of a task or the system. Each task has at most one open incident of each kind.
 
 The transaction that records a failed run, a missed slot or a paused task also reports the incident. Chores find late
 runs and recovered tasks, so a run that succeeds on time costs nothing here.
@@ -59,6 +59,8 @@ class Problem:
     """The runs or slots that show a problem of a task."""
 
     task_id: UUID
+    name: str | None = None
+    """The name of a problem that has no task."""
     subject: IncidentSubject | None = None
     """None means the default subject of the incident's kind."""
     run_id: UUID | None = None
@@ -67,8 +69,7 @@ class Problem:
     """The last slot, if there are several."""
     count: int = 1
     note: str | None = None
-    cause: str | None = None
-    """See `app.monitoring.causes`."""
+    cause: causes.Cause | None = None
 
 
 def report(session: Session, kind: IncidentKind, problems: Sequence[Problem]) -> list[Problem]:
@@ -102,13 +103,15 @@ def _values(problems: Sequence[Problem]) -> dict[str, Any]:
     return db.table_values(
         "problem",
         task_id=(problem.task_id for problem in problems),
+        name=(problem.name for problem in problems),
         subject=(problem.subject for problem in problems),
         run_id=(problem.run_id for problem in problems),
         slot=(problem.slot for problem in problems),
         last_slot=(problem.last_slot or problem.slot for problem in problems),
         count=(problem.count for problem in problems),
         note=(problem.note for problem in problems),
-        cause=(problem.cause for problem in problems),
+        cause=(problem.cause and problem.cause.text for problem in problems),
+        cause_code=(problem.cause and problem.cause.code for problem in problems),
     )
 
 
@@ -130,7 +133,7 @@ def report_missed(session: Session, missed: Iterable[Any]) -> None:
             slot=runs[0].slot,
             last_slot=runs[-1].slot,
             count=sum(run.missed_slots for run in runs),
-            cause=causes.MISSED_CAUSE,
+            cause=causes.NO_BEAT,
         )
         for task_id, runs in by_task.items()
     ]
@@ -207,7 +210,7 @@ def _find_cause(
     beats: Sequence[Node],
     served: Mapping[str, Sequence[offers.Offer]],
     limit: connection_limits.Limit | None,
-) -> str | None:
+) -> causes.Cause | None:
     stage = _stage(late, beats)
     if limit and limit.is_reached and stage not in {"stopped", "held"}:
         return causes.NO_CONNECTIONS
@@ -263,14 +266,16 @@ def delete_old(session: Session, now: datetime, limit: int = DELETED_PER_BATCH) 
 _PROBLEMS = """
     unnest(
         CAST(:problem_task_id AS uuid[]),
+        CAST(:problem_name AS text[]),
         CAST(:problem_subject AS text[]),
         CAST(:problem_run_id AS uuid[]),
         CAST(:problem_slot AS timestamptz[]),
         CAST(:problem_last_slot AS timestamptz[]),
         CAST(:problem_count AS integer[]),
         CAST(:problem_note AS text[]),
-        CAST(:problem_cause AS text[])
-    ) AS problems (task_id, subject, run_id, slot, last_slot, count, note, cause)
+        CAST(:problem_cause AS text[]),
+        CAST(:problem_cause_code AS text[])
+    ) AS problems (task_id, name, subject, run_id, slot, last_slot, count, note, cause, cause_code)
 """
 
 _GRAVE = ", ".join(f"'{subject}'" for subject in GRAVE_SUBJECTS)
@@ -279,13 +284,14 @@ _GRAVE = ", ".join(f"'{subject}'" for subject in GRAVE_SUBJECTS)
 # transactions reopen an incident at once, the second finds it open and adds to it.
 _REPORT = text(f"""
     WITH problems AS (
-        SELECT task_id, run_id, slot, last_slot, count, problems.note, cause, tasks.name AS task_name,
+        SELECT task_id, run_id, slot, last_slot, count, problems.note, cause, cause_code,
+            coalesce(problems.name, tasks.name) AS task_name,
             CASE WHEN subject = 'paused_task' AND tasks.target LIKE 'punctual.%' THEN 'system_task' ELSE subject END
                 AS subject
         FROM {_PROBLEMS}
-        JOIN tasks ON tasks.id = problems.task_id
-        -- with `<>`, a plan that was kept from a small table might read all of `ix_tasks_listed`
-        WHERE tasks.state IS DISTINCT FROM 'deleted' AND (tasks.target NOT LIKE 'punctual.%' OR :kind = 'paused')
+        LEFT JOIN tasks ON tasks.id = problems.task_id
+        WHERE problems.name IS NOT NULL
+            OR (tasks.state <> 'deleted' AND (tasks.target NOT LIKE 'punctual.%' OR :kind = 'paused'))
     ),
     reopened AS (
         UPDATE incidents
@@ -296,6 +302,7 @@ _REPORT = text(f"""
             run_id = problems.run_id,
             note = problems.note,
             cause = problems.cause,
+            cause_code = problems.cause_code,
             closed_at = NULL,
             resolution = NULL,
             reopened = incidents.reopened + 1,
@@ -315,11 +322,11 @@ _REPORT = text(f"""
         RETURNING incidents.task_id
     )
     INSERT INTO incidents AS existing (
-        id, task_id, task_name, kind, subject, run_id, scheduled_for, note, cause, occurrences, last_slot,
+        id, task_id, task_name, kind, subject, run_id, scheduled_for, note, cause, cause_code, occurrences, last_slot,
         opened_at, last_seen_at, changed_at
     )
     SELECT
-        gen_random_uuid(), task_id, task_name, :kind, subject, run_id, slot, note, cause, count, last_slot,
+        gen_random_uuid(), task_id, task_name, :kind, subject, run_id, slot, note, cause, cause_code, count, last_slot,
         statement_timestamp(), statement_timestamp(), statement_timestamp()
     FROM problems
     WHERE task_id NOT IN (SELECT task_id FROM reopened)
@@ -328,11 +335,12 @@ _REPORT = text(f"""
     SET occurrences = existing.occurrences + excluded.occurrences,
         last_seen_at = excluded.last_seen_at,
         last_slot = greatest(existing.last_slot, excluded.last_slot),
-        (subject, note, cause, run_failed_at) = (
+        (subject, note, cause, cause_code, run_failed_at) = (
             SELECT
                 CASE WHEN is_as_grave THEN excluded.subject ELSE existing.subject END,
                 CASE WHEN is_as_grave OR excluded.subject = 'failed_call' THEN excluded.note ELSE existing.note END,
                 CASE WHEN is_as_grave THEN excluded.cause ELSE existing.cause END,
+                CASE WHEN is_as_grave THEN excluded.cause_code ELSE existing.cause_code END,
                 CASE
                     WHEN excluded.subject = 'failed_run' THEN excluded.last_seen_at
                     WHEN excluded.subject = 'failed_call' AND existing.note IS NULL THEN existing.last_seen_at
@@ -355,6 +363,7 @@ _CHANGE_SUBJECT = text(f"""
         run_id = problems.run_id,
         note = problems.note,
         cause = problems.cause,
+        cause_code = problems.cause_code,
         notify_pending = notify_pending OR :notifies,
         changed_at = CASE WHEN :notifies AND NOT notify_pending THEN statement_timestamp() ELSE changed_at END
     FROM {_PROBLEMS}

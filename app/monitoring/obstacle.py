@@ -6,6 +6,8 @@ from app import settings
 from app.enums import ObstacleKind
 from app.settings import hints
 
+MODULE_REMEDY = "Correct the module, and run `punctual reload`. Runs wait until then."
+
 
 @dataclass(frozen=True, kw_only=True)
 class Obstacle:
@@ -31,8 +33,4 @@ def no_worker(queue: str) -> Obstacle:
 
 def broken_module(problem: str) -> Obstacle:
     """Return the obstacle for a sentence in a worker's `broken_modules`."""
-    return Obstacle(
-        kind=ObstacleKind.BROKEN_MODULE,
-        message=problem,
-        remedy="Correct the module, and run `punctual reload`. Runs wait until then.",
-    )
+    return Obstacle(kind=ObstacleKind.BROKEN_MODULE, message=problem, remedy=MODULE_REMEDY)

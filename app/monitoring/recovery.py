@@ -10,6 +10,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
+from app.enums import WITHOUT_TASK
 from app.monitoring import machines, nodes, slow_runs
 from app.monitoring.incidents import CALL_FAILED_LAST, REOPEN_WITHIN
 from app.monitoring.statistics import rollups
@@ -93,6 +94,11 @@ def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int
 
 
 _TYPES_WITHOUT_SLOTS = ", ".join(f"'{name}'" for name in schedule_types.names(lambda each: not each.has_slots))
+_WITHOUT_TASK = ", ".join(f"'{subject}'" for subject in WITHOUT_TASK)
+
+_HAS_SETTLED = """(
+    incidents.reopened = 0 OR incidents.last_seen_at < statement_timestamp() - CAST(:reopen_within AS interval)
+)"""
 
 # The late runs have ended, and the queue is punctual again. A task that was also late before this incident must show a
 # punctual run instead, because its incident would otherwise open and close with each run. The same applies if the late
@@ -154,12 +160,10 @@ _FIND_RESOLUTIONS = text(f"""
         incidents.id,
         incidents.occurrences,
         CASE
+            WHEN incidents.subject IN ({_WITHOUT_TASK}) THEN CASE WHEN {_HAS_SETTLED} THEN incidents.due_resolution END
             WHEN tasks.state = 'deleted' THEN 'task_deleted'
             WHEN {slow_runs.HAS_SLOW_RUN} THEN NULL
-            WHEN (
-                    incidents.reopened = 0
-                    OR incidents.last_seen_at < statement_timestamp() - CAST(:reopen_within AS interval)
-                )
+            WHEN {_HAS_SETTLED}
                 AND CASE incidents.kind
                     WHEN 'failed' THEN {HAS_SUCCEEDED}
                     WHEN 'late' THEN (incidents.slow_at IS NOT NULL AND incidents.last_slot IS NULL) OR EXISTS (
@@ -209,7 +213,7 @@ _FIND_RESOLUTIONS = text(f"""
         END AS resolution,
         {_ONLY_CALLS_FAIL} AS only_calls_fail
     FROM incidents
-    JOIN tasks ON tasks.id = incidents.task_id
+    LEFT JOIN tasks ON tasks.id = incidents.task_id
     -- With a range of ids, PostgreSQL might read the primary key, and so all closed incidents. `coalesce` hides it.
     WHERE incidents.id = ANY (ARRAY(SELECT id FROM incidents WHERE closed_at IS NULL AND coalesce(id > :after, false)))
     ORDER BY incidents.id
@@ -247,7 +251,7 @@ _CLOSE = text("""
 
 # A run may have failed since the check. That has changed `occurrences`, or still locks the incident.
 _LESSEN = text("""
-    UPDATE incidents SET subject = 'failed_call', cause = NULL
+    UPDATE incidents SET subject = 'failed_call', cause = NULL, cause_code = NULL
     WHERE id = ANY (ARRAY(
         SELECT id
         FROM unnest(CAST(:seen_id AS uuid[]), CAST(:seen_count AS integer[])) AS seen (id, occurrences)

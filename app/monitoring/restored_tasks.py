@@ -39,7 +39,7 @@ def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> F
         slot=first.scheduled_for,
         last_slot=last.scheduled_for,
         count=len(failed),
-        cause=causes.failure_cause(last.error or {}),
+        cause=causes.of_failure(last.error or {}),
     )
     after_calls = incidents.report(session, IncidentKind.FAILED, [problem])
     return Failures([*reopened, problem], after_calls)

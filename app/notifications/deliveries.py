@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 from app.access import actors
 from app.messages import CHANNEL, EMAIL, REPORT_PRIORITY, WEBHOOK
 from app.models import Incident
+from app.runs.retention import SYSTEM_RETENTION
 
 STATES = ("sending", "retrying", "delivered", "failed", "cancelled")
 
@@ -25,6 +26,15 @@ MAX_RECENT = 100
 
 PRIORITY = 9
 """The priority of all notifications except those about ended runs."""
+
+IS_WATCHED = "is_watched"
+"""A key in the `notice` of a delivery. If it is true, a failure makes the contact a problem of the system."""
+
+RETRY_GRACE = timedelta(minutes=15)
+
+FAILURE_TTL = timedelta(days=1)
+
+MAX_FAILING = 5_000
 
 TIME_BASED = 7
 """The version of UUIDs that begin with their time, see RFC 9562."""
@@ -45,6 +55,9 @@ class Delivery:
     state: str
     """One of STATES."""
     error: str | None
+    finished_at: datetime | None
+    task_ids: list[str]
+    """The tasks that the notification lists."""
 
     @property
     def contact(self) -> str:
@@ -97,13 +110,15 @@ def may_see_all(session: Session) -> bool:
     return actor is None or not actor.is_restricted
 
 
-def failing(newest_first: Iterable[Delivery]) -> list[Delivery]:
-    """Return the last delivery with an outcome of each contact, if it failed."""
-    last: dict[str, Delivery] = {}
-    for delivery in newest_first:
-        if delivery.is_failing or delivery.state == "delivered":
-            last.setdefault(delivery.contact, delivery)
-    return [delivery for delivery in last.values() if delivery.is_failing]
+def failing(session: Session, now: datetime) -> list[Delivery]:
+    """Return the watched deliveries that failed within FAILURE_TTL, or have failed for RETRY_GRACE. Newest first."""
+    times = {"since": now - SYSTEM_RETENTION, "failed_since": now - FAILURE_TTL, "started_before": now - RETRY_GRACE}
+    return _load(session.execute(_FAILING, times))
+
+
+def delivered(session: Session, now: datetime, since: datetime) -> list[Delivery]:
+    """Return the last delivery to each contact that has received one since this time."""
+    return _load(session.execute(_DELIVERED, {"since": now - SYSTEM_RETENTION, "finished_since": since}))
 
 
 def _load(rows: Iterable[Any]) -> list[Delivery]:
@@ -125,7 +140,9 @@ _COLUMNS = """
         WHEN runs.state = 'retrying' OR runs.attempt > 1 THEN 'retrying'
         ELSE 'sending'
     END AS state,
-    CASE WHEN runs.state <> 'succeeded' THEN runs.error ->> 'message' END AS error
+    CASE WHEN runs.state <> 'succeeded' THEN runs.error ->> 'message' END AS error,
+    runs.finished_at,
+    jsonb_path_query_array(runs.kwargs, 'strict $.notice.**.task_id') AS task_ids
 """
 # LIKE selects the index of system tasks
 _IS_DELIVERY = f"""
@@ -151,4 +168,24 @@ _RECENT = text(f"""
     ) AS runs
     WHERE {_IS_DELIVERY}
     ORDER BY created_at DESC
+""")  # noqa: S608 - constants
+# Each half of the union has an index.
+_FAILING = text(f"""
+    SELECT {_COLUMNS}
+    FROM tasks, LATERAL (
+        SELECT * FROM runs
+        WHERE task_id = tasks.id AND state = 'failed' AND scheduled_for > :since AND finished_at > :failed_since
+        UNION ALL
+        SELECT * FROM runs
+        WHERE task_id = tasks.id AND finished_at IS NULL AND scheduled_for > :since AND started_at < :started_before
+    ) AS runs
+    WHERE {_IS_DELIVERY} AND runs.kwargs -> 'notice' ->> '{IS_WATCHED}' = 'true'
+    ORDER BY created_at DESC
+    LIMIT {MAX_FAILING}
+""")  # noqa: S608 - constants
+_DELIVERED = text(f"""
+    SELECT DISTINCT ON (channel, email, webhook) {_COLUMNS}
+    FROM tasks, LATERAL (SELECT * FROM runs WHERE task_id = tasks.id AND scheduled_for > :since OFFSET 0) AS runs
+    WHERE {_IS_DELIVERY} AND runs.state = 'succeeded' AND runs.finished_at > :finished_since
+    ORDER BY channel, email, webhook, runs.finished_at DESC
 """)  # noqa: S608 - constants

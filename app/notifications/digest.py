@@ -78,10 +78,19 @@ class Audience:
     may change while a notification is retried."""
     email: tuple[str, ...]
     channels: tuple[str, ...] = ()
+    hears_of_contacts: bool = False
+    """Whether the notification is about failing contacts. It then pages nobody, and its own failure is no problem."""
 
     @property
     def is_empty(self) -> bool:
         return self.webhook is None and not self.email and not self.channels
+
+    def without(self, name: str) -> "Audience":
+        """Leave out the contact with this `contact_name`."""
+        webhook = None if self.webhook and name == contact_name(webhook=self.webhook) else self.webhook
+        email = tuple(address for address in self.email if name != contact_name(email=address))
+        channels = tuple(channel for channel in self.channels if name != contact_name(channel=channel))
+        return replace(self, webhook=webhook, email=email, channels=channels)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -111,6 +120,19 @@ def audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:
     email = {address.lower(): address for address in (*own.email, *default.email)}
     channels = dict.fromkeys((*own.channels, *default.channels))
     return replace(own, webhook=default.webhook, email=tuple(email.values()), channels=tuple(channels))
+
+
+def audience_of(incident: Any, config: Settings) -> Audience:
+    """Return the audience of an incident. A failing contact is not notified of itself."""
+    everyone = audience(incident.notify, config)
+    if incident.subject != IncidentSubject.CONTACT:
+        return everyone
+    return replace(everyone.without(incident.task_name), hears_of_contacts=True)
+
+
+def contact_name(**contact: str | None) -> str:
+    """Return the name of the problem of a `webhook`, an `email` address or a `channel`."""
+    return next(f"punctual.contact.{kind}.{address.lower()}" for kind, address in contact.items() if address)
 
 
 def own_audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:
@@ -253,7 +275,7 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
 def _reason(row: Any, error: Mapping[str, Any] | None) -> str | None:
     if row.subject == IncidentSubject.FAILED_RUN and error:
         return f"{error['type']}: {error_pages.readable_message(error)}".strip()[:MAX_MESSAGE]
-    return None if row.note is None else row.note[:MAX_MESSAGE]
+    return None if row.note is None else f"{row.note[:MAX_MESSAGE]} {row.remedy or ''}".rstrip()
 
 
 def _format_time(moment: datetime | None) -> str | None:

@@ -116,7 +116,7 @@ def _news(notice: Notice) -> str:
 
 def _totals(notice: Notice, after_problems: str, after_tasks: str) -> str:
     parts = []
-    if system_problems := notice.get("system_problems", 0):  # each has one system task, and the kind `paused`
+    if system_problems := notice.get("system_problems", 0):  # each has its own `task_id`, and the kind `paused`
         parts.append(f"{wording.count(system_problems, 'problem')} of Punctual{after_problems}")
     if tasks := notice["tasks"] - system_problems:
         parts.append(wording.count(tasks, "task") + after_tasks)
@@ -130,7 +130,7 @@ def _ending(incident: Notice) -> str:
 
 
 def _kind(incident: Notice) -> str:
-    """Return the key of an incident's texts. A system task is paused only to show a problem, and cannot be resumed."""
+    """Return the key of an incident's texts."""
     subject = incident["subject"]
     if is_system_problem(subject):
         return "system"

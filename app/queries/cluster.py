@@ -17,7 +17,7 @@ from app.db import run_conditions
 from app.enums import NodeKind, RunState, Wait
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE
 from app.models import ApiKey, AuditEntry, Node, Run, Target, Task
-from app.monitoring import capacities, nodes, offers
+from app.monitoring import capacities, nodes, offers, releases
 from app.monitoring.bottlenecks import Capacity
 from app.queries import pagination
 from app.queries.pagination import Order, Page
@@ -72,9 +72,8 @@ class Cluster:
 def cluster(session: Session, now: datetime) -> Cluster:
     """Return the state of the cluster: processes by start time, queues by name."""
     live_nodes = session.scalars(select(Node).order_by(Node.started_at, Node.name)).all()
-    paused_tasks = (
-        select(Task).where(Task.auto_pause_reason.is_not(None)).order_by(Task.updated_at.desc()).limit(MAX_PAUSED_TASKS)
-    )
+    is_paused = Task.auto_pause_reason.is_not(None) & Task.target.not_in(releases.OLD_CARRIERS)
+    paused_tasks = select(Task).where(is_paused).order_by(Task.updated_at.desc()).limit(MAX_PAUSED_TASKS)
     workers = [node for node in live_nodes if node.kind == NodeKind.WORKER]
     if (actor := actors.current(session)) and actor.is_restricted:
         _restrict_reports(session, live_nodes)

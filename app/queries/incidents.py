@@ -11,7 +11,7 @@ from sqlalchemy.dialects.postgresql import aggregate_order_by
 from sqlalchemy.orm import Session, aliased
 
 from app import shards
-from app.enums import TASK_SUBJECTS, Health, IncidentKind, Notified, TaskState
+from app.enums import TASK_SUBJECTS, WITHOUT_TASK, Health, IncidentKind, Notified, TaskState
 from app.models import Incident, Task
 from app.queries import pagination
 from app.queries.matching import task_terms
@@ -52,7 +52,7 @@ class AffectedTasks(NamedTuple):
     state: TaskState
     health: Health
     is_system: bool
-    """Whether they only carry problems of the system."""
+    """Whether they are problems of the system instead."""
     number: int
 
 
@@ -113,8 +113,11 @@ def _task_is(state: TaskState) -> ColumnElement[bool]:
     return exists().where(Task.id == Incident.task_id, Task.state == state).correlate(Incident)
 
 
-_IS_CURRENT = ~_task_is(TaskState.DELETED) & ((Incident.kind != IncidentKind.PAUSED) | _task_is(TaskState.PAUSED))
-"""Whether an open incident still applies. It is closed a moment after its task was deleted or resumed."""
+_IS_CURRENT = case(
+    (Incident.subject.in_(WITHOUT_TASK), Incident.due_resolution.is_(None)),
+    else_=~_task_is(TaskState.DELETED) & ((Incident.kind != IncidentKind.PAUSED) | _task_is(TaskState.PAUSED)),
+)
+"""Whether an open incident still applies. It is closed a moment after its problem or pause has ended."""
 
 
 @cache

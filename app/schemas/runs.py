@@ -151,11 +151,11 @@ class RunSchema(RowSchema):
 
 
 class IncidentSchema(RowSchema):
-    """A problem of a task, from its first sign until its end."""
+    """A problem of a task or of Punctual itself, from its first sign until its end."""
 
     id = fields.UUID(metadata={"description": "The ID of the incident."})
-    task_id = fields.UUID(metadata={"description": "The ID of the affected task."})
-    task_name = fields.String(metadata={"description": "The name of that task."})
+    task_id = fields.UUID(metadata={"description": "The ID of the task, or of Punctual's problem, which has no task."})
+    task_name = fields.String(metadata={"description": "The name of that task or problem."})
     kind = Choice(IncidentKind, metadata={"description": "The problem.", meanings.KEY: meanings.INCIDENT_KIND})
     subject = fields.String(
         metadata={
@@ -191,7 +191,7 @@ class IncidentSchema(RowSchema):
 
     @ma.pre_dump
     def _flatten(self, incident: models.Incident, **_: Any) -> Fields:
-        return {name: getattr(incident, name) for name in self.fields}
+        return {name: getattr(incident, name) for name in self.fields} | {"note": incident.details}
 
 
 class AttemptSchema(Schema):

@@ -1,6 +1,7 @@
 """Shows whether a source is still followed, and opens incidents if it is not."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
@@ -8,13 +9,14 @@ from sqlalchemy import Text, select
 from sqlalchemy.orm import Session
 
 from app import db, models, shards
+from app.enums import IncidentSubject
 from app.json_values import format_time
-from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
 from app.shards import sessions
 from app.sources import gates, leases
 from app.tasks.import_export import definitions
-from app.tasks.system import problem_tasks
+from app.tasks.system import problem_incidents, problems
+from app.tasks.system.problem import Problem
 from punctual import schedule_types
 
 MAX_SILENCE = timedelta(minutes=2)
@@ -25,8 +27,6 @@ PROBLEM_GRACE = timedelta(seconds=10)
 
 MAX_OVERLAP = timedelta(minutes=1)
 """Time for which a process may wait for the app's own scheduler without an incident, as during a deploy."""
-
-TARGET = f"{SYSTEM_PREFIX}source"
 
 
 class Management(NamedTuple):
@@ -71,28 +71,23 @@ def with_tasks(session: Session, names: Collection[str]) -> set[str]:
 def update_incidents(session: Session, now: datetime) -> int:
     """Open, update and close the incidents of all sources. Return the number of changes."""
     # a split leaves outdated copies of the sources in the new shards
-    reasons = _find_reasons(session, now) if shards.current() == shards.FIRST else {}
-    description = "Paused while the schedule of an app is not followed completely."
-    return problem_tasks.update_all(session, now, reasons, target=TARGET, description=description)
+    found = _find_problems(session, now) if shards.current() == shards.FIRST else ()
+    return problem_incidents.set_current(session, found, IncidentSubject.SOURCE)
 
 
-def _find_reasons(session: Session, now: datetime) -> dict[str, str]:
-    """Return the problems of the sources, by the names of their system tasks."""
-    reasons = {}
+def _find_problems(session: Session, now: datetime) -> Iterator[Problem]:
     sources = session.scalars(select(Source)).all()
     silent_in_use = with_tasks(session, [source.name for source in sources if is_silent(source, now)])
     with_fallback = gates.with_fallback(session, silent_in_use)
     for source in sources:
         if source.released_at is not None:
             if _has_both_beats(source, now):
-                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_both_beats(source)
+                yield problems.SOURCE_WITH_BOTH_BEATS.of(name=source.name)
         elif is_silent(source, now):
             if source.name in silent_in_use:
-                reason = _describe_silence(source, has_fallback=source.name in with_fallback)
-                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = reason
+                yield _describe_silence(source, has_fallback=source.name in with_fallback)
         elif source.problem and source.problem_since and source.problem_since < now - PROBLEM_GRACE:
-            reasons[f"{SYSTEM_PREFIX}entries.{source.name}"] = source.problem
-    return reasons
+            yield problems.SOURCE_REJECTED.of(name=source.name, message=source.problem)
 
 
 def _has_both_beats(source: Source, now: datetime) -> bool:
@@ -102,18 +97,11 @@ def _has_both_beats(source: Source, now: datetime) -> bool:
     return source.lease_until - source.problem_since > MAX_OVERLAP
 
 
-def _describe_both_beats(source: Source) -> str:
-    return (
-        f"The tasks of {source.name} are paused, because a `celery beat` without `-S punctual.celery:Scheduler` runs"
-        " beside the ones with this option. Stop one of the two kinds."
-    )
-
-
-def _describe_silence(source: Source, *, has_fallback: bool) -> str:
-    since = format_time(source.compared_at.replace(microsecond=0))
-    fact = f"The schedule of {source.name} was last compared at {since}, so changes in the app have no effect."
+def _describe_silence(source: Source, *, has_fallback: bool) -> Problem:
+    problem = problems.SOURCE_SILENT.of(name=source.name, since=format_time(source.compared_at.replace(microsecond=0)))
     if has_fallback:
-        fact += " The app has `punctual_fallback`, so Punctual fires its tasks only while its process reports."
+        fact = "The app has `punctual_fallback`, so Punctual fires its tasks only while its process reports."
+        problem = replace(problem, message=f"{problem.message} {fact}")
     if source.error:
-        return f"{fact} Reading it fails with {source.error}; see the log of {source.holder}."
-    return f"{fact} Start `celery beat -S punctual.celery:Scheduler`."
+        return replace(problem, remedy=f"Reading it fails with {source.error}; see the log of {source.holder}.")
+    return problem

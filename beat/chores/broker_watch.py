@@ -44,10 +44,10 @@ class BrokerWatch(ChoreThread):
             # Each beat checks by itself whether it reaches the broker, so no restart hides that cause.
             self.closing_delay = 0.0 if outage.is_unreachable else CLOSING_DELAY
             with db.transaction() as session:
-                return TurnResult(broker_incident.open_incident(session, db.now(session), outage))
+                return TurnResult(broker_incident.open_incident(session, outage))
         if has_broker and self._has_recovered():
             with db.transaction() as session:
-                return TurnResult(broker_incident.close_incident(session, db.now(session)))
+                return TurnResult(broker_incident.close_incident(session))
         return TurnResult()
 
     def _note(self, outage: Outage) -> None:

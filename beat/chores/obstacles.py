@@ -4,7 +4,7 @@ from app import clock, db
 from app.broker import publisher
 from app.dispatch import publishing
 from app.monitoring import bursts
-from app.notifications import delivery_runs, obstacle_notices
+from app.notifications import contact_incidents, delivery_runs, obstacle_notices
 from app.obstacles import files, predecessors, survey, waits
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
@@ -23,6 +23,7 @@ class ObstacleChores(ChoreThread):
             Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
+            Chore(name="watch_contacts", interval=15, step=watch_contacts, max_share=0.02),
         ]
         super().__init__("obstacles", publisher, None, chores)
         self.slow_turns = 0
@@ -68,6 +69,11 @@ def recheck_files() -> TurnResult:
 def check_predecessors() -> TurnResult:
     """Check the followers of tasks in other shards, and the tasks that waits name."""
     return TurnResult(predecessors.update_remote() + waits.update())
+
+
+def watch_contacts() -> TurnResult:
+    """Open and close the incidents about contacts whose notifications do not arrive."""
+    return TurnResult(contact_incidents.update_incidents())
 
 
 def _is_in_burst() -> bool:

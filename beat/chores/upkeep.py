@@ -14,21 +14,12 @@ from app.dispatch import firing, publishing
 from app.enums import NodeKind
 from app.monitoring import clocks, database_outages, incidents, nodes, recovery, slow_runs, vanished
 from app.monitoring.statistics import durations, rollups
-from app.notifications import (
-    clock_incident,
-    disk_incident,
-    duplicate_incidents,
-    machine_incidents,
-    module_incidents,
-    reminders,
-    run_reports,
-    sender,
-)
+from app.notifications import machine_incidents, reminders, run_reports, sender, system_incidents
 from app.runs import retention
 from app.sources import health
 from app.tasks import machine_backlogs
 from app.tasks.calendars import retiming
-from app.tasks.system import canary, problem_tasks
+from app.tasks.system import canary, problem_incidents
 from beat.chores import work
 from beat.chores.contact import DatabaseContact
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
@@ -51,6 +42,7 @@ class Chores(ChoreThread):
             Chore(name="watch_machines", interval=2, step=self.watch_machines, max_share=0.5, required_work="machines"),
             Chore(name="skip_backlogs", interval=1, step=self.skip_backlogs, max_share=0.5, required_work="machines"),
             Chore(name="watch_disk", interval=2, step=watch_disk, required_work="disk_shortages"),
+            Chore(name="delete_old_carriers", interval=5, step=delete_old_carriers, required_work="old_carriers"),
             Chore(name="watch_vanished", interval=2, step=watch_vanished, required_work="vanished_nodes"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
@@ -132,17 +124,16 @@ class Chores(ChoreThread):
             now = contact_time if database_outages.recent(session) else db.now(session)
             if now is None:
                 return TurnResult()
-            return batch_result(health.update_incidents(session, now), problem_tasks.BATCH)
+            return TurnResult(health.update_incidents(session, now))
 
     def watch_machines(self) -> TurnResult:
         """Record the last contact of each joined machine, and open or close its incident."""
         contact_time = self.contact.time_for(machine_incidents.MIN_ABSENCE)
         with db.transaction() as session:
             changes = machine_incidents.update_incidents(session, db.now(session), contact_time)
-            changes += duplicate_incidents.update_incidents(session, db.now(session))
             if not changes:
                 db.skip_flush(session)
-        return batch_result(changes, problem_tasks.BATCH)
+        return TurnResult(changes)
 
     def skip_backlogs(self) -> TurnResult:
         """Skip the older runs that wait for absent machines. After an outage, all machines seem to be absent."""
@@ -179,7 +170,7 @@ def watch_clock() -> TurnResult:
     with db.transaction() as session:
         now = db.now(session)
         clocks.record_time(session, now)
-        has_changed = clock_incident.update_incident(session, now)
+        has_changed = system_incidents.update_clock(session, now)
         is_in_doubt = clocks.is_wrong(session, now) or clocks.find_dispute(nodes.present(session, NodeKind.BEAT, now))
         restored = 0 if is_in_doubt else firing.restore_slots(session, now)
         if not (has_changed or restored):
@@ -192,13 +183,17 @@ def watch_clock() -> TurnResult:
 def watch_modules() -> TurnResult:
     """Open and close the incidents about task modules that workers cannot import."""
     with db.transaction() as session:
-        return batch_result(module_incidents.update_incidents(session, db.now(session)), problem_tasks.BATCH)
+        return TurnResult(system_incidents.update_modules(session, db.now(session)))
 
 
 def watch_disk() -> TurnResult:
-    """Open and close the incident about a nearly full disk."""
+    """Open and close the incidents about a nearly full disk and an overdue backup."""
     with db.transaction() as session:
-        return TurnResult(disk_incident.update_incident(session, db.now(session)))
+        return TurnResult(system_incidents.update_disk(session, db.now(session)))
+
+
+def delete_old_carriers() -> TurnResult:
+    return TurnResult(db.run_in_transaction(lambda session: problem_incidents.delete_old_carriers(session, db.now(session))))
 
 
 def watch_vanished() -> TurnResult:

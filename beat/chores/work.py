@@ -14,11 +14,12 @@ from app.dispatch import firing, held_tasks, outbox
 from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task, VanishedNode
 from app.monitoring import slow_runs
-from app.notifications import disk_incident, machine_incidents, module_incidents, run_reports
+from app.notifications import machine_incidents, run_reports, system_incidents
 from app.runs import expiry, recent_months
 from app.runs.attempts import backstop, leases
 from app.tasks.calendars import retiming
 from app.tasks.pauses import restored_runs, timed_pauses
+from app.tasks.system import problem_incidents
 
 LOOK_AHEAD = timedelta(seconds=1)
 """Retries count as work this long before they are due, because the next search may be that far away."""
@@ -99,8 +100,9 @@ def _chores_query() -> str:
         edited_calendars=exists().where(Calendar.is_retiming),
         idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
         sources=exists().select_from(Source),
-        broken_modules=module_incidents.NEEDS_UPDATE,
-        disk_shortages=disk_incident.NEEDS_UPDATE,
+        broken_modules=system_incidents.MODULES_NEED_UPDATE,
+        disk_shortages=system_incidents.DISK_NEEDS_UPDATE,
+        old_carriers=exists().where(problem_incidents.IS_OLD_CARRIER),
         machines=machine_incidents.NEEDS_UPDATE,
         vanished_nodes=exists().select_from(VanishedNode),
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),

@@ -11,6 +11,7 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from app.monitoring import backups as backup_watch
 from app.monitoring import disks
 from deploy import backup
 from deploy.doctor.findings import Finding, ok, problem, skipped, warning
@@ -21,9 +22,6 @@ from punctual.cli import version
 
 MIN_FREE_BYTES = 200_000_000
 """A nearly full disk with less is a problem, and no longer a warning."""
-
-MAX_BACKUP_AGE = timedelta(hours=26)
-"""A day, and time for the next backup to finish."""
 
 
 def versions() -> Iterator[Finding]:
@@ -125,7 +123,7 @@ def backups(folder: Path, data: Path, now: datetime) -> Iterator[Finding]:
     """Check the age of the newest backup. Without any, the operator may make backups in another way."""
     is_service = units.service_of(data) is not None
     if is_service:
-        remedy = "Run `systemctl start punctual-backup punctual-backup.timer`; see `journalctl -u punctual-backup`."
+        remedy = backup_watch.REMEDY
     else:
         remedy = "Run `punctual backup` daily, as `punctual service install` does. --backups names another folder."
     files = backup.backups(folder)
@@ -135,7 +133,7 @@ def backups(folder: Path, data: Path, now: datetime) -> Iterator[Finding]:
     age = now - datetime.fromtimestamp(files[-1].stat().st_mtime, UTC)
     if age < -timedelta(minutes=1):
         yield warning("backup", f"{files[-1]} is dated in the future", "Check the clock, then rename that file.")
-    elif age > MAX_BACKUP_AGE:
+    elif age > backup_watch.MAX_AGE:
         yield problem("backup", f"the newest one is {age / timedelta(days=1):.1f} days old: {files[-1]}", remedy)
     else:
         yield ok("backup", f"the newest one is {max(age / timedelta(hours=1), 0):.1f} hours old: {files[-1]}")

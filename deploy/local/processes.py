@@ -11,12 +11,13 @@ from functools import partial
 from pathlib import Path
 
 from app import machine
-from app.monitoring import disks
+from app.monitoring import backups, disks
 from app.settings import DEFAULT_PREFIX, without_task_secrets
 from deploy import launcher
 from deploy.local import data_folder, forks, run_lines, supervisor
 from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import Process, Program, SupervisedProcess
+from deploy.service import units
 
 COMMANDS = ("web", "beat", "worker", "flower")
 
@@ -87,6 +88,7 @@ class Processes:
         if command == "beat" and not own_env:  # all shards share the disk, so only the first one reports it
             data = Path(env[supervisor.DATA_VARIABLE])
             env[disks.FOLDERS_VARIABLE] = json.dumps([str(data), str(data / data_folder.POSTGRESQL)])
+            env[backups.FOLDER_VARIABLE] = str(data / data_folder.BACKUPS) if units.service_of(data) else ""
         if command == "web" and self.web_socket:
             descriptors = (self.web_socket.fileno(),)
             grace = math.ceil(config.settings.PUNCTUAL_SHUTDOWN_GRACE)

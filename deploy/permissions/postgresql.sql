@@ -218,7 +218,8 @@ BEGIN
             ('punctual_web', 'nodes', 'SELECT'),
             ('punctual_web', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_web', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'
-                ' last_seen_at, last_slot, closed_at, resolution, notify_pending, changed_at, subject, run_failed_at)'),
+                ' last_seen_at, last_slot, closed_at, resolution, notify_pending, changed_at, subject, run_failed_at,'
+                ' cause_code)'),
             ('punctual_web', 'offers', 'SELECT'),
             ('punctual_web', 'obstacles', 'SELECT'),
             ('punctual_web', 'survey', 'SELECT (unserved_queues)'),
@@ -311,7 +312,8 @@ BEGIN
             ('punctual_worker', 'nodes', 'SELECT, INSERT, UPDATE (seen_at, details), DELETE'),
             ('punctual_worker', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_worker', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'
-                ' last_seen_at, last_slot, closed_at, resolution, notify_pending, changed_at, subject, run_failed_at)'),
+                ' last_seen_at, last_slot, closed_at, resolution, notify_pending, changed_at, subject, run_failed_at,'
+                ' cause_code)'),
             ('punctual_worker', 'keys', 'SELECT (id, tasks, max_tasks), UPDATE (tasks)'),
             ('punctual_worker', 'audit', 'SELECT, INSERT (at, actor, actor_name, via, address, action, subject,'
                 ' subject_id, subject_name, before, after)')

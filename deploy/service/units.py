@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from app.monitoring import backups
 from deploy import launcher, locations
 from deploy.local import data_folder
 from deploy.local.supervisor import StartError
 
 FOLDER = Path("/etc/systemd/system")
-SERVER, BACKUP, TIMER = NAMES = ("punctual.service", "punctual-backup.service", "punctual-backup.timer")
+SERVER, BACKUP, TIMER = NAMES = ("punctual.service", "punctual-backup.service", backups.TIMER)
 
 MARK = "# Written by `punctual service install`, which replaces it. Make your changes with `systemctl edit`.\n"
 """The first line of each file. A file without it is never changed or removed."""
@@ -127,13 +128,13 @@ def render(service: Service) -> dict[Path, str]:
     account = ACCOUNT.format(user=service.user, folder=_escape(service.folder))
     if service.programs:
         account += f'Environment="PUNCTUAL_PROGRAMS={_escape(service.programs)}"\n'
-    backups = service.data / data_folder.BACKUPS
+    folder = service.data / data_folder.BACKUPS
     values = {
         "account": account,
         "data": _escape(service.data),
         "server": _command_line([*command("server"), "--service", "--data", service.data]),
         "reload": _command_line([*command("reload"), "--data", service.data]),
-        "backup": _command_line([*command("backup"), backups, "--keep", str(service.keep), "--data", service.data]),
+        "backup": _command_line([*command("backup"), folder, "--keep", str(service.keep), "--data", service.data]),
         "check_python": f'{CHECK_PYTHON} \\\n  "{_python_remedy()}"',
         "python_changed": PYTHON_CHANGED,
         "keep": service.keep,

@@ -6,6 +6,7 @@ from typing import Any
 from uuid import UUID
 
 from app import db, queries
+from app.models import Incident
 from app.monitoring import dismissals
 from app.notifications import deliveries
 from web.access import auth
@@ -25,7 +26,7 @@ def index(query: Fields) -> queries.Page[Any]:
     with auth.transaction() as session:
         page: queries.Page[Any] = queries.incidents(session, **query)
         notified = deliveries.of_incidents(session, page.items)
-    return replace(page, items=[SimpleNamespace(**vars(each), deliveries=notified[each.id]) for each in page.items])
+    return replace(page, items=[_with_deliveries(each, notified) for each in page.items])
 
 
 @blp.view("POST", "/incidents/<uuid:incident_id>/dismiss")
@@ -39,4 +40,8 @@ def dismiss(incident_id: UUID) -> SimpleNamespace:
     with auth.transaction() as session:
         incident = dismissals.dismiss(session, db.now(session), incident_id)
         notified = deliveries.of_incidents(session, [incident])
-    return SimpleNamespace(**vars(incident), deliveries=notified[incident.id])
+    return _with_deliveries(incident, notified)
+
+
+def _with_deliveries(incident: Incident, notified: dict[UUID, list[deliveries.Delivery]]) -> SimpleNamespace:
+    return SimpleNamespace(**vars(incident), details=incident.details, deliveries=notified[incident.id])

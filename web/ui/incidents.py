@@ -62,7 +62,7 @@ class Problem:
 
     @property
     def pause_helps(self) -> bool:
-        return not causes.is_of_punctual(self.group.cause)
+        return all(incident.cause_code not in causes.OF_PUNCTUAL for incident in self.group.incidents)
 
     @property
     def status(self) -> str:

@@ -21,7 +21,7 @@ from app.queries.incidents import AffectedTasks
 from app.runs import limits
 from app.tasks.calendars import calendars
 from app.tasks.system import diagnosis
-from app.tasks.system.problems import Problem
+from app.tasks.system.problem import Problem
 from web.access import auth
 from web.incoming import lists
 from web.ui import charts, incidents, overview_rows, rendering
@@ -115,7 +115,7 @@ def _system(session: Session, now: datetime) -> dict[str, Any]:
     beats = [node for node in cluster.beats if nodes.is_present(node, now)]
     workers = [node for node in cluster.workers if nodes.is_present(node, now)]
     return {
-        **notifications.warnings(session, now, cluster.beats),
+        **notifications.warnings(session, cluster.beats),
         "found": found,
         "blocked": obstacles.count_blocked(session) if any(problem.tasks for problem in found) else 0,
         "queues": cluster.queues,

@@ -5,9 +5,10 @@ from dataclasses import dataclass, field, replace
 from uuid import UUID
 
 from app import queries
-from app.enums import Health, TaskState
-from app.tasks.system import problems
-from app.tasks.system.problems import Part, Problem
+from app.enums import Health, ObstacleKind, TaskState
+from app.monitoring import causes
+from app.tasks.system import diagnosis
+from app.tasks.system.problem import Part, Problem
 from web.ui import incidents
 
 
@@ -33,7 +34,7 @@ def arrange(
             continue
         if problem.paused_names:
             if unlisted := _unlisted_names(problem, rows.failures):
-                rows.others.append(problems.auto_paused(unlisted))
+                rows.others.append(diagnosis.auto_paused(unlisted))
             continue
         shown = _shown_tasks(problem, rows.failures, health)
         cause = problem.tasks
@@ -52,7 +53,8 @@ def _repeats(row: incidents.Problem, problem: Problem) -> bool:
     """Return whether a row of incidents only restates a problem of the system."""
     if problem.subject:
         return problem.subject == row.group.incidents[0].subject
-    return problem.is_outage and row.is_delay and f"{row.group.cause}." == problem.message
+    lacks_worker = problem.kind == ObstacleKind.NO_WORKER and problem.queue is not None
+    return lacks_worker and row.group.incidents[0].cause_code == causes.no_worker(str(problem.queue)).code
 
 
 def _unlisted_names(auto_paused: Problem, failures: Sequence[incidents.Problem]) -> list[str]:

@@ -191,7 +191,7 @@ def _problem(failures: Sequence[Failure]) -> Problem:
         slot=first.reference.slot,
         last_slot=last.reference.slot,
         count=len(failures),
-        cause=causes.failure_cause(last.error),
+        cause=causes.of_failure(last.error),
     )
 
 

@@ -15,14 +15,16 @@ from app import errors, messages, settings, shards
 from app.access import actors
 from app.broker import celery_app
 from app.db import connection_limits, run_conditions
-from app.enums import NodeKind, ObstacleKind, RunState
+from app.enums import IncidentSubject, NodeKind, RunState
 from app.models import Node, Run
-from app.monitoring import broker_outages, clients, clocks, database_outages, nodes, snapshots
+from app.monitoring import broker_outages, clients, clocks, database_outages, nodes, obstacle, snapshots
+from app.monitoring.obstacle import Obstacle
 from app.queries import obstacles
 from app.queries.cluster import Cluster, Queue, count_queues
 from app.schedules import policies
-from app.tasks.system import canary, problem_tasks, problems
-from app.tasks.system.problems import Kind, Part, Problem
+from app.tasks.system import canary, problem_incidents, problems
+from app.tasks.system.problem import Part, Problem
+from punctual.text import wording
 
 BUCKET_GRACE = timedelta(seconds=15)
 """Time in which a new beat acquires its buckets, also those of a beat that was killed."""
@@ -32,6 +34,11 @@ START_GRACE = 2 * canary.INTERVAL
 
 MAX_CAUSES = 100
 """Obstacles of tasks that are listed. Each task may have one of its own."""
+
+MAX_NAMED_QUEUES = 10
+
+ONLY_IN_INCIDENTS = tuple(map(IncidentSubject, ("machine", "duplicate_machine", "disk", "backup", "source", "contact")))
+"""The problems that only beats find. The others are found here without that delay."""
 
 
 class _Processes:
@@ -73,17 +80,37 @@ class _Processes:
 def find(session: Session, cluster: Cluster) -> list[Problem]:
     """Return the system's problems and the tasks' obstacles. Outages are first, and warnings last."""
     found = _in_each_shard(session, partial(_examine, cluster=cluster))
-    for task in cluster.paused_tasks:
-        subject = problem_tasks.subject_of(task.target)
-        if subject in problems.OF_REASON:
-            found.append(problems.OF_REASON[subject](task.auto_pause_reason or ""))
-    if paused := problem_tasks.without(cluster.paused_tasks):
-        found.append(problems.auto_paused([task.name for task in paused]))
+    found += problem_incidents.current(session, *ONLY_IN_INCIDENTS, limit=MAX_CAUSES).values()
+    if cluster.paused_tasks:
+        found.append(auto_paused([task.name for task in cluster.paused_tasks]))
     by_message = {problem.message: problem for problem in found}
     for cause in obstacles.causes(session)[:MAX_CAUSES]:
-        problem = by_message.get(cause.obstacle.message) or problems.of_tasks(cause)
+        problem = by_message.get(cause.obstacle.message) or _of_tasks(cause.obstacle)
         by_message[problem.message] = replace(problem, tasks=cause)
     return sorted(by_message.values(), key=lambda problem: (problem.is_warning, not problem.is_outage))
+
+
+def auto_paused(names: list[str]) -> Problem:
+    others = " and others" if names[1:] else ""
+    return replace(problems.AUTO_PAUSED.of(tasks=names[0] + others), paused_names=tuple(names))
+
+
+def of_broker(outage: broker_outages.Outage) -> list[Problem]:
+    found = []
+    if outage.is_unreachable:
+        found.append(problems.BROKER_UNAVAILABLE)
+    if outage.has_alarm:
+        found.append(problems.BROKER_ALARM)
+    if queues := sorted(outage.queues):
+        noun = "queues" if queues[1:] else "queue"
+        found.append(problems.WORKERS_WITHOUT_BROKER.of(queues=f"{noun} {wording.listing(queues, MAX_NAMED_QUEUES)}"))
+    return found
+
+
+def _of_tasks(found: Obstacle) -> Problem:
+    """Return the problem for an obstacle that is only known from its tasks, and so stops no others."""
+    row = problems.OF_KIND.get(found.kind)  # another release may have stored it
+    return Problem(**vars(found), condition="", fails=row.fails if row else "")
 
 
 def find_outages(session: Session, now: datetime) -> list[Problem]:
@@ -123,7 +150,7 @@ def _in_each_shard(session: Session, examine: Callable[[Session], list[Problem]]
 
 def _in_shard(problem: Problem, shard: int) -> Problem:
     remedy = problem.remedy
-    if problem.kind in {Kind.NO_BEAT, Kind.WORKERS_DOWN, ObstacleKind.NO_WORKER}:
+    if problem.kind in {problems.NO_BEAT.kind, problems.WORKERS_DOWN.kind, problems.NO_WORKER.kind}:
         remedy += f" The process needs PUNCTUAL_SHARD={shard}."
     return replace(problem, shard=shard, message=f"Shard {shard}: {problem.message}", remedy=remedy)
 
@@ -147,16 +174,16 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
     if problems.WRONG_CLOCK not in found and clocks.find_dispute(processes.beats):
         found.append(problems.CLOCK_SKEW)
     if snapshot := snapshots.find_old(session):
-        found.append(problems.old_snapshot(snapshot))
+        found.append(replace(problems.OLD_SNAPSHOT, message=f"In PostgreSQL, {snapshot.text}.", remedy=snapshot.remedy))
     if limit := connection_limits.find_too_low(session.connection().exec_driver_sql):
         found = [_blame_limit(problem, limit) for problem in found]
-        found.append(problems.connection_limit(limit))
+        found.append(problems.CONNECTION_LIMIT.of(message=limit.text))
     return found
 
 
 def _blame_limit(problem: Problem, limit: connection_limits.Limit) -> Problem:
     """Replace the advice to add a worker, because that would need more connections."""
-    if problem.kind in {Kind.QUEUE_BEHIND, Kind.QUEUE_STUCK}:
+    if problem.kind in {problems.QUEUE_BEHIND.kind, problems.QUEUE_STUCK.kind}:
         return replace(problem, remedy=f"{limit.text} {connection_limits.REMEDY}")
     return problem
 
@@ -167,18 +194,18 @@ def _of_path(session: Session, processes: _Processes) -> list[Problem]:
     have_fallen_silent = bool(processes.rows) and not (processes.beats and processes.workers)
     if have_fallen_silent and database_outages.is_stalled(session):
         return [problems.COMMITS_STALLED]
-    found = [*_of_beats(processes.beats), *problems.of_broker(processes.broker_outage), *_of_workers(processes)]
+    found = [*_of_beats(processes.beats), *of_broker(processes.broker_outage), *_of_workers(processes)]
     if processes.broker_outage.is_total or any(problem.is_outage for problem in found):
         return found
     undeclared = _undeclared_queues(session, processes.beats)
     for queue, reason in undeclared.items():
-        found.append(problems.undeclared(queue, reason))
+        found.append(replace(problems.QUEUE_UNDECLARED.of(queue=queue), remedy=reason))
     with actors.unrestricted(session):  # a restricted key sees no canary, but it does see the queues of workers
         statuses = canary.statuses(session, processes.now)
     for status in statuses:
         is_judged = status.queue not in undeclared and processes.have_settled(status.queue)
         if status.is_silent and is_judged and not processes.broker_outage.affects(status.queue):
-            found.append(problems.stuck(status.queue))
+            found.append(problems.QUEUE_STUCK.of(queue=status.queue))
     return found
 
 
@@ -195,7 +222,8 @@ def _of_workers(processes: _Processes) -> Iterator[Problem]:
     elif not processes.accepting:
         yield problems.WORKERS_DRAINING
     if count := nodes.count_stalled(processes.workers):
-        yield problems.stalled(count, are_all=count == len(processes.workers))
+        stalled = problems.WORKER_STALLED.of(workers=wording.count(count, "worker"), count=str(count))
+        yield replace(stalled, is_outage=count == len(processes.workers))
 
 
 def _undeclared_queues(session: Session, beats: Sequence[Node]) -> dict[str, str]:
@@ -220,12 +248,12 @@ def _of_queues(
     if processes.broker_outage.silences_apps:
         used -= settings.load().external_queues
     served = nodes.served_queues(session) if used else set()
-    found = [problems.no_worker(name) for name in sorted(used - served)]
+    found = [replace(problems.NO_WORKER, **vars(obstacle.no_worker(name)), queue=name) for name in sorted(used - served)]
     stopped = {problem.queue for problem in known if problem.is_outage}
     for queue in queues:
         is_explained = processes.broker_outage.affects(queue.name) or None in stopped or queue.name in stopped
         if queue.delay > policies.START_TOLERANCE and processes.have_settled(queue.name) and not is_explained:
-            found.append(problems.behind(queue.name))
+            found.append(problems.QUEUE_BEHIND.of(queue=queue.name))
     return found
 
 
@@ -237,7 +265,8 @@ def _of_user_code(session: Session, processes: _Processes) -> list[Problem]:
     for worker in processes.accepting:
         broken |= worker.details.get("broken_modules", {})
     outdated = clients.find_outdated(session, processes.now, processes.present(NodeKind.APP))
-    return [*map(problems.broken_module, sorted(broken.values())), *map(problems.outdated_client, outdated)]
+    found = [problems.BROKEN_MODULE.of(name=name, message=error) for name, error in sorted(broken.items())]
+    return found + [problems.OUTDATED_CLIENT.of(process=name) for name in outdated]
 
 
 def _of_processes(processes: _Processes) -> Iterator[Problem]:
@@ -246,4 +275,5 @@ def _of_processes(processes: _Processes) -> Iterator[Problem]:
         yield problems.NO_BUCKET
     for kind, part in ((NodeKind.BEAT, Part.BEATS), (NodeKind.WORKER, Part.WORKERS)):
         if names := processes.lost(kind):
-            yield problems.no_contact(part, names)
+            lost = problems.NO_CONTACT.of(processes=wording.listing(names, 1, " and "), count=str(len(names)))
+            yield replace(lost, part=part)

@@ -19,7 +19,7 @@ from app.monitoring import incidents, nodes
 from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.shards import availability
-from app.tasks.system import canary, problem_tasks
+from app.tasks.system import canary
 from app.telemetry import metrics_server
 from app.telemetry.metrics_server import gauge
 from web.access import auth
@@ -107,8 +107,7 @@ def _nodes(cluster: queries.Cluster) -> Iterable[Metric]:
         "Seconds since the last tick of the beat that has not ticked for the longest time.",
         oldest,
     )
-    paused = problem_tasks.without(cluster.paused_tasks)
-    yield gauge("punctual_tasks_auto_paused", "Tasks that Punctual has paused, at most 100.", len(paused))
+    yield gauge("punctual_tasks_auto_paused", "Tasks that Punctual has paused, at most 100.", len(cluster.paused_tasks))
 
 
 def _due(session: Session, cluster: queries.Cluster) -> Iterable[Metric]:

@@ -10,8 +10,8 @@ from app import db, forecast, queries, settings, shards
 from app.broker import celery_app
 from app.monitoring import nodes, vanished
 from app.queries import Cluster
-from app.tasks.system import canary, diagnosis, problem_tasks
-from app.tasks.system.problems import Kind, Part, Problem
+from app.tasks.system import canary, diagnosis, problems
+from app.tasks.system.problem import Part, Problem
 from web.access import auth
 from web.ui.filters import count
 from web.ui.rendering import blp, page
@@ -45,7 +45,7 @@ def cluster() -> flask.Response:
         "cluster",
         found=found,
         tiles=_tiles(cluster_, depths, found),
-        paused_tasks=problem_tasks.without(cluster_.paused_tasks),
+        paused_tasks=cluster_.paused_tasks,
         cluster=cluster_,
         vanished_nodes=vanished_nodes,
         draining_runs=draining_runs,
@@ -74,7 +74,7 @@ def _tiles(cluster_: Cluster, depths: Mapping[str, int | None], found: Sequence[
     tiles = {tile.name: tile for tile in working}
     if not beats:
         tiles[Part.REDIS] = Tile(Part.REDIS, "quiet", "Unknown", "Only beats report it")
-    if any(problem.kind == Kind.COMMITS_STALLED and problem.shard is None for problem in found):
+    if any(problem.kind == problems.COMMITS_STALLED.kind and problem.shard is None for problem in found):
         for part in (Part.BEATS, Part.WORKERS):
             tiles[part] = Tile(part, "quiet", "Unknown", "They cannot report")
     if any(problem.is_outage for problem in found):

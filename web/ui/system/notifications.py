@@ -1,7 +1,6 @@
 """The page of notifications: contacts, tests and recent deliveries."""
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta
 from typing import Any
 
 import flask
@@ -16,9 +15,6 @@ from web.schemas.notifications import NotificationTestSchema
 from web.ui import form_values
 from web.ui.filters import count
 from web.ui.rendering import blp, page, redirect
-
-WARN_FOR = timedelta(days=1)
-"""For how long the overview warns of a failed delivery whose contact may have been removed since."""
 
 
 @blp.get("/notifications")
@@ -41,16 +37,11 @@ def send_test() -> flask.Response:
     return redirect(f"Sending a test to {count(len(started), 'contact')}.", flask.url_for("ui.notifications"))
 
 
-def warnings(session: Session, now: datetime, beats: Sequence[Node]) -> dict[str, Any]:
+def warnings(session: Session, beats: Sequence[Node]) -> dict[str, Any]:
     """Return the reasons why people may not learn of an incident, for the overview."""
-    failing = deliveries.failing(deliveries.recent(session, now))
-    channels = nodes.channels(session) if failing else []
     beat = contacts.announced_by(beats)
     return {
         "channel_warnings": beat.get("channel_warnings", []),
-        "failing_deliveries": [
-            each for each in failing if each.channel in channels or now - each.created_at < WARN_FOR
-        ],
         # a restricted key cannot set the default contacts, and finding its next tasks may read all others
         "lacks_contacts": deliveries.may_see_all(session) and contacts.are_missing(session, beat),
     }

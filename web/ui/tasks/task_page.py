@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
-from app.enums import IncidentKind, Role, RunState, TaskState
+from app.enums import WITHOUT_TASK, IncidentKind, Role, RunState, TaskState
 from app.models import Run, Task
 from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
@@ -20,7 +20,7 @@ from app.runs import other_arguments
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks.checks import near_misses
-from app.tasks.system import diagnosis, problem_tasks
+from app.tasks.system import diagnosis
 from punctual import schedule_types
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
@@ -51,12 +51,12 @@ def show_task(task_id: UUID) -> flask.Response:
     may_audit = auth.may(Role.OPERATOR)
     with auth.transaction() as session:
         now = db.now(session)
-        task = queries.find_task(session, task_id)
-        detail = queries.task_detail(session, task_id) if task.state != TaskState.DELETED else None
         incidents = queries.incidents(session, task_id=task_id, limit=INCIDENTS, after=None).items
         notified = deliveries.of_incidents(session, incidents)
-        if problem_tasks.subject_of(task.target):
-            return page("system_problem", task=task, incidents=incidents, notified=notified)
+        if incidents and incidents[0].subject in WITHOUT_TASK:
+            return page("system_problem", incidents=incidents, notified=notified)
+        task = queries.find_task(session, task_id)
+        detail = queries.task_detail(session, task_id) if task.state != TaskState.DELETED else None
         selections = [
             Selection(since=each.scheduled_for, until=each.last_slot, task_id=task_id)
             for each in incidents
