@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0154. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0155. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -694,6 +694,9 @@ CREATE TABLE incidents (
     slow_at timestamp with time zone,
     subject text,
     run_failed_at timestamp with time zone,
+    remedy text,
+    cause_code text,
+    due_resolution text,
     CONSTRAINT ck_incidents_kind CHECK ((kind = ANY (ARRAY['failed', 'late', 'missed', 'paused']))),
     CONSTRAINT ck_incidents_notified CHECK ((notified = ANY (ARRAY['opened', 'closed', 'nothing']))),
     CONSTRAINT ck_incidents_resolution CHECK ((resolution = ANY (ARRAY['recovered', 'task_deleted', 'expired', 'dismissed']))),

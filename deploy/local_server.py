@@ -45,7 +45,7 @@ from deploy.local.supervisor import StartError, SupervisedProcess, interrupts
 from deploy.locations import ROOT
 from deploy.reload import probes
 from deploy.reload.takeover import READY_TIMEOUT, Reloader
-from deploy.service import accounts, notifications
+from deploy.service import accounts, notifications, units
 
 SERVICE_POSTGRESQL = {"shared_buffers": "32MB"}
 """PostgreSQL never returns this memory. The system caches the same pages, and frees them when it must."""
@@ -92,7 +92,8 @@ def serve(
         sources = configuration.Sources(
             data=data.resolve(), inherited=inherited, embedded_urls=urls, is_service=mode.is_service
         )
-        processes = Processes(serving.commands(procfile), data / data_folder.LOGS)
+        has_timer = units.service_of(data) is not None
+        processes = Processes(serving.commands(procfile), data / data_folder.LOGS, has_backup_timer=has_timer)
         reloader = Reloader(sources, sources.read(), processes)
         watcher = serving.watch(reloader, stack) if mode.watches else None
         ports = stack.enter_context(closing(Ports(sources, stores)))

@@ -103,7 +103,7 @@ def _values(problems: Sequence[Problem]) -> dict[str, Any]:
     return db.table_values(
         "problem",
         task_id=(problem.task_id for problem in problems),
-        name=(problem.name for problem in problems),
+        own_name=(problem.name for problem in problems),
         subject=(problem.subject for problem in problems),
         run_id=(problem.run_id for problem in problems),
         slot=(problem.slot for problem in problems),
@@ -266,7 +266,7 @@ def delete_old(session: Session, now: datetime, limit: int = DELETED_PER_BATCH) 
 _PROBLEMS = """
     unnest(
         CAST(:problem_task_id AS uuid[]),
-        CAST(:problem_name AS text[]),
+        CAST(:problem_own_name AS text[]),
         CAST(:problem_subject AS text[]),
         CAST(:problem_run_id AS uuid[]),
         CAST(:problem_slot AS timestamptz[]),

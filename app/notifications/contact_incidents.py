@@ -1,4 +1,4 @@
-"""The incidents about contacts whose notifications do not arrive. All shards share the contacts, so the first has them."""
+"""The incidents about contacts whose notifications do not arrive. The first shard has them for all shards."""
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence

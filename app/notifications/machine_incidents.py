@@ -51,7 +51,7 @@ def _could_connect(session: Session, now: datetime) -> bool:
 def _find_duplicates(session: Session, now: datetime, known: Mapping[str, Problem]) -> Iterator[Problem]:
     duplicates = duplicate_machines.find(session, now)
     for name, hosts in duplicates.items():
-        problem = problems.DUPLICATE_MACHINE.of(name=name, count=str(len(hosts)), hosts=" and ".join(map(str, hosts)))
+        problem = problems.DUPLICATE_MACHINE.of(name=name, message=f"{duplicate_machines.describe(name, hosts)}.")
         share_jobs = sum(not host.is_waiting for host in hosts) > 1
         if share_jobs or problem.name in known or now - hosts[-1].started_at >= DUPLICATE_GRACE:
             yield problem

@@ -114,7 +114,9 @@ def end_unstarted(session: Session, runs: Sequence[Run], reason: Reason) -> list
     return skipped
 
 
-def report_skipped(session: Session, runs: Sequence[Any], reason: Reason, note: str, cause: causes.Cause | None = None) -> None:
+def report_skipped(
+    session: Session, runs: Sequence[Any], reason: Reason, note: str, cause: causes.Cause | None = None
+) -> None:
     """Count runs that waited too long, and report them as missed.
 
     Without a `cause`, their `waits_for` must be that of the wait.

@@ -193,7 +193,9 @@ def watch_disk() -> TurnResult:
 
 
 def delete_old_carriers() -> TurnResult:
-    return TurnResult(db.run_in_transaction(lambda session: problem_incidents.delete_old_carriers(session, db.now(session))))
+    return TurnResult(
+        db.run_in_transaction(lambda session: problem_incidents.delete_old_carriers(session, db.now(session)))
+    )
 
 
 def watch_vanished() -> TurnResult:

@@ -16,14 +16,13 @@ from sqlalchemy.orm import Session
 from app import db, errors, queries, settings
 from app.broker import celery_app
 from app.db import connection_limits, engine, migration_checks, schema, shards
-from app.enums import ObstacleKind
 from app.monitoring import clocks, nodes
-from app.notifications import contacts, deliveries
+from app.notifications import contacts
 from app.notifications.transports import channel_urls
 from app.redis import clients
 from app.shards import sessions
 from app.tasks.system import diagnosis
-from app.tasks.system.problems import Kind, Problem
+from app.tasks.system.problem import Problem
 from app.upstream import order
 from deploy.doctor.findings import Finding, Level, ok, problem, warning
 from deploy.local.databases import embedded_postgres
@@ -31,24 +30,6 @@ from deploy.shards import references, replication
 from punctual.text import wording
 
 OLDEST_REDIS = (6, 2)
-
-FAILING_KINDS: dict[str, str] = {
-    Kind.COMMITS_STALLED: "beats",
-    Kind.NO_BEAT: "beats",
-    Kind.NO_BUCKET: "beats",
-    Kind.WRONG_CLOCK: "clock",
-    Kind.BROKER_UNAVAILABLE: "broker",
-    Kind.WORKER_STALLED: "workers",
-    Kind.MACHINE_ABSENT: "machines",
-    Kind.WORKERS_DOWN: "queues",
-    ObstacleKind.NO_WORKER: "queues",
-    Kind.QUEUE_STUCK: "queues",
-    Kind.QUEUE_UNDECLARED: "queues",
-    ObstacleKind.BROKEN_MODULE: "targets",
-    ObstacleKind.UNKNOWN_TARGET: "targets",
-    ObstacleKind.COMMANDS_OFF: "targets",
-}
-"""The kinds that cause the exit code 1, with their subjects. Monitors rely on both, so further kinds are warnings."""
 
 
 def channels() -> Iterator[Finding]:
@@ -145,12 +126,7 @@ def database(log: Path | None = None) -> Iterator[Finding]:
                 yield ok("PostgreSQL", f"version {major}, and the schema fits this release")
                 now = db.now(session)
                 # all at once, because a transaction must not wait for the reader of the output
-                yield from [
-                    *_clock(session, now),
-                    *diagnose(session, now),
-                    *_waits(session),
-                    *_deliveries(session, now),
-                ]
+                yield from [*_clock(session, now), *diagnose(session, now), *_waits(session)]
     except DBAPIError as exc:
         if not isinstance(exc.orig, psycopg.errors.InsufficientPrivilege):
             raise
@@ -208,28 +184,17 @@ def diagnose(session: Session, now: datetime) -> Iterator[Finding]:
 
 
 def _finding(found: Problem) -> Finding:
-    message, remedy = found.message, found.remedy
+    message = found.message
     if found.tasks:
         names = ", ".join(repr(task.name) for task in found.tasks.examples)
         more = ", …" if found.tasks.count > len(found.tasks.examples) else ""
         message += f" {wording.count(found.tasks.count, 'task')} cannot run: {names}{more}"
-    if found.kind in FAILING_KINDS:
-        return problem(FAILING_KINDS[found.kind], message, remedy)
-    if found.kind == Kind.DISK_NEARLY_FULL:
-        return warning("disk", message, remedy)
-    if found.kind == Kind.DUPLICATE_MACHINE:
-        return warning("machines", message, remedy)
-    subject = "snapshot" if found.kind == Kind.OLD_SNAPSHOT else found.part.lower()
-    return warning(subject, message, remedy)
+    if found.fails:
+        return problem(found.fails, message, found.remedy)
+    return warning(found.warns or found.part.lower(), message, found.remedy)
 
 
 def _waits(session: Session) -> Iterator[Finding]:
     with suppress(errors.Unavailable):  # another shard, which has its own finding
         for _, found in order.find_in_shard(session)[: diagnosis.MAX_CAUSES]:
             yield warning("waits", found.message, found.remedy)
-
-
-def _deliveries(session: Session, now: datetime) -> Iterator[Finding]:
-    for delivery in deliveries.failing(deliveries.recent(session, now)):
-        remedy = "`punctual notifications list` shows the error. Correct it, then run `punctual notifications test`."
-        yield problem("channels", f"the last notification to {delivery.contact} has not arrived", remedy)

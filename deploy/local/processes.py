@@ -17,7 +17,6 @@ from deploy import launcher
 from deploy.local import data_folder, forks, run_lines, supervisor
 from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import Process, Program, SupervisedProcess
-from deploy.service import units
 
 COMMANDS = ("web", "beat", "worker", "flower")
 
@@ -31,7 +30,8 @@ BACKLOG = 2048
 class Processes:
     """All processes that may still run, including those that a reload is starting or has replaced."""
 
-    def __init__(self, lines: Mapping[str, str], logs: Path) -> None:
+    def __init__(self, lines: Mapping[str, str], logs: Path, *, has_backup_timer: bool = False) -> None:
+        self.has_backup_timer = has_backup_timer
         self.lines = lines
         self.logs = logs
         self.all: list[SupervisedProcess] = []
@@ -88,7 +88,7 @@ class Processes:
         if command == "beat" and not own_env:  # all shards share the disk, so only the first one reports it
             data = Path(env[supervisor.DATA_VARIABLE])
             env[disks.FOLDERS_VARIABLE] = json.dumps([str(data), str(data / data_folder.POSTGRESQL)])
-            env[backups.FOLDER_VARIABLE] = str(data / data_folder.BACKUPS) if units.service_of(data) else ""
+            env[backups.FOLDER_VARIABLE] = str(data / data_folder.BACKUPS) if self.has_backup_timer else ""
         if command == "web" and self.web_socket:
             descriptors = (self.web_socket.fileno(),)
             grace = math.ceil(config.settings.PUNCTUAL_SHUTDOWN_GRACE)

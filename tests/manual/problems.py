@@ -1,14 +1,12 @@
-"""The page with all kinds of problems. It is read from the source, because importing that needs a configuration.
+"""The page with all kinds of problems."""
 
-Each kind has a docstring of the form `CONDITION Fix: REMEDY`, which begins with `Outage:` if the kind is an outage.
-"""
+import re
 
-import ast
-from itertools import pairwise
-
+from app.enums import ObstacleKind
+from app.tasks.system import problems
 from manual import markdown
 
-SOURCE = "the docstrings of `Kind` in app/tasks/system/problems.py and `ObstacleKind` in app/enums.py"
+SOURCE = "the table in app/tasks/system/problems.py"
 
 INTRODUCTION = """
 # Problem kinds
@@ -57,20 +55,12 @@ tasks in `tasks`. The three `predecessor_…` kinds pass down a chain along `on:
 """,
 }
 
-ENUMS = (("app/tasks/system/problems.py", "Kind", OTHERS), ("app/enums.py", "ObstacleKind", OF_TASKS))
-"""The file and the name of each enum, and the section for its kinds that are no outage."""
-
-OUTAGE_PREFIX = "Outage: "
-
 
 def page():
     rows = {heading: [] for heading in SECTIONS}
-    failing = _failing_members()
-    for path, name, heading in ENUMS:
-        for member, kind, condition, fix in declared((markdown.ROOT / path).read_text("utf-8"), name):
-            section = OUTAGES if condition.startswith(OUTAGE_PREFIX) else heading
-            level = "problem" if f"{name}.{member}" in failing else "warning"
-            rows[section].append([f"`{kind}`", condition.removeprefix(OUTAGE_PREFIX), fix, level])
+    for problem in problems.ALL:
+        section = OF_TASKS if problem.kind in set(ObstacleKind) else OTHERS
+        rows[OUTAGES if problem.is_outage else section].append(row(problem))
     parts = []
     for heading, text in SECTIONS.items():
         table = markdown.table(["kind", "condition", "fix", "level"], rows[heading])
@@ -78,22 +68,8 @@ def page():
     return markdown.page(SOURCE, INTRODUCTION, *parts, EVENT)
 
 
-def declared(source, name):
-    """Yield the name, the value, the condition and the fix of each member of a module's enum."""
-    [enum] = [node for node in ast.parse(source).body if isinstance(node, ast.ClassDef) and node.name == name]
-    for member, following in pairwise([*enum.body, None]):
-        if not isinstance(member, ast.Assign):
-            continue
-        kind = member.value.value
-        docstring = following.value.value if isinstance(following, ast.Expr) else None
-        text = markdown.described(docstring, f"The problem {kind}", f"Give it a docstring in the class {name}")
-        condition, _, fix = text.replace("](docs/", "](../").partition(" Fix: ")
-        fix = markdown.described(fix, f"The fix of {kind}", "End its docstring with `Fix: …`")
-        yield member.targets[0].id, kind, condition, fix
-
-
-def _failing_members():
-    """Return the members for which `punctual doctor` exits with 1, such as `Kind.NO_BEAT`."""
-    module = ast.parse((markdown.ROOT / "deploy/doctor/servers.py").read_text("utf-8"))
-    values = {node.target.id: node.value for node in module.body if isinstance(node, ast.AnnAssign)}
-    return {ast.unparse(key) for key in values["FAILING_KINDS"].keys}
+def row(problem):
+    """A link in a condition names a guide without its folder and suffix."""
+    condition = re.sub(r"\]\(([\w-]+)#", r"](../guides/\1.md#", problem.condition)
+    fix = re.sub(r"\{(\w+)\}", lambda match: match[1].upper(), problem.remedy)
+    return [f"`{problem.kind}`", condition, fix, "problem" if problem.fails else "warning"]

@@ -23,12 +23,15 @@ class Mailbox:
 
     def __init__(self):
         self.mails, self.refusals, self.logins = [], [], []
+        self.refused = {}  # the lasting answer for some addresses
         self.delay = 0  # seconds until it accepts a mail
         self.goodbye = "221 Bye"
 
     async def handle_RCPT(self, _server, _session, envelope, address, options):  # noqa: N802 - the library's name
         if self.refusals:
             return self.refusals.pop(0)
+        if address.lower() in self.refused:
+            return self.refused[address.lower()]
         envelope.rcpt_tos.append(address)
         envelope.rcpt_options.extend(options)
         return "250 OK"

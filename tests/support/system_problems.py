@@ -1,20 +1,24 @@
 """Puts the fixture `system` into each state with a problem. The end of a `with` block repairs it."""
 
 import os
+import tempfile
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
+from uuid import uuid4
 
 import psycopg
 from sqlalchemy import text, update
 
-from app import db, settings
+from app import clock, db, settings
 from app.broker import alarms
 from app.db import stalls
 from app.models import Node, Task
-from app.monitoring import nodes, snapshots
+from app.monitoring import backups, nodes, snapshots
+from app.notifications import system_incidents
+from support import receivers
 from support.capped_users import capped_user
 from support.replicas import plain
 from support.system.worker import Worker
@@ -40,6 +44,13 @@ def reported(kind, **details):
         yield
 
     return state
+
+
+def await_incident(system, subject):
+    def find():
+        return [each for each in system.get("/incidents", open=1)["items"] if each["subject"] == subject]
+
+    return system.run_until(find, within=90, step=3)
 
 
 def pass_time(system, seconds):
@@ -97,7 +108,7 @@ def lost_worker(system, _task):
 def absent_machine(system, _task):
     with db.transaction() as session:
         session.execute(text("INSERT INTO machines (name, seen_at) VALUES ('web2', now() - interval '1 hour')"))
-    system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
+    await_incident(system, "machine")
     yield
     with db.transaction() as session:
         session.execute(text("UPDATE machines SET is_removed = true"))
@@ -138,10 +149,53 @@ def nearly_full_disk(system, _task):
     for beat in system.beats:
         beat.scheduler.node.disks.shortages[Path("/")] = None
     with mock.patch("shutil.disk_usage", return_value=SimpleNamespace(total=10**10, free=10**8)):
-        system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
+        await_incident(system, "disk")
         yield
     for beat in system.beats:
         beat.scheduler.node.disks.shortages.clear()
+
+
+@contextmanager
+def watched_backups(system, timer="active"):
+    """Yield the folder of the service's backups, beside a systemctl that prints the state of the timer."""
+    with tempfile.TemporaryDirectory() as name, mock.patch.dict(os.environ, PATH=f"{name}:{os.environ['PATH']}"):
+        program = Path(name, "systemctl")
+        program.write_text(f'#!/bin/sh\n[ "$*" = "is-active punctual-backup.timer" ] && echo {timer}')
+        program.chmod(0o755)
+        with mock.patch.dict(os.environ, {backups.FOLDER_VARIABLE: name}):
+            for beat in system.beats:
+                beat.scheduler.node.backups = backups.Watch()
+            yield Path(name)
+    for beat in system.beats:
+        beat.scheduler.node.backups = backups.Watch()
+
+
+def write_backup(folder, hours_ago):
+    path = folder / f"punctual-{uuid4().hex}.dump"
+    path.touch()
+    os.utime(path, ((clock.now() - timedelta(hours=hours_ago)).timestamp(),) * 2)
+
+
+@contextmanager
+def overdue_backup(system, _task):
+    with watched_backups(system) as folder, mock.patch.object(system_incidents, "BACKUP_GRACE", timedelta(0)):
+        write_backup(folder, hours_ago=72)
+        await_incident(system, "backup")
+        yield
+
+
+@contextmanager
+def failing_contact(system, _task):
+    """The webhook of a task is gone. Its failure has ended, so that only the contact has an incident."""
+    with receivers.sink() as gone, mock.patch.dict(os.environ, PUNCTUAL_HTTP_ALLOW_PRIVATE="on"):
+        settings.load.cache_clear()
+        gone.statuses += [410] * 10
+        task = system.create(name="payroll", notify={"webhook": gone.url, "runs": "all"})
+        await_incident(system, "contact")
+        yield
+        system.call("DELETE", f"/tasks/{task['id']}")
+        system.run_for(60, step=3)
+    settings.load.cache_clear()
 
 
 @contextmanager
@@ -192,7 +246,7 @@ def undeclared_queue(system, task):
 @contextmanager
 def unused_broken_module(system, _task):
     system.worker.broken_modules = {"jobs": "SyntaxError in line 3."}
-    system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
+    await_incident(system, "module")
     yield
     system.worker.broken_modules = {}
 

@@ -45,10 +45,8 @@ def test_a_metric_without_description_is_found():
         list(metrics.declared('gauge("punctual_new", "", 1)'))
 
 
-@pytest.mark.parametrize(("docstring", "missing"), [("", "problem new"), ('"""It is broken."""', "fix of new")])
-def test_a_problem_without_description_or_fix_is_found(docstring, missing):
-    with pytest.raises(markdown.Undescribed, match=missing):
-        list(problems.declared(f'class Kind:\n    NEW = "new"\n    {docstring}', "Kind"))
+def test_the_manual_shows_the_remedy_of_the_product_with_its_placeholders():
+    assert "run `punctual machines remove NAME` on the server. | problem |" in problems.page()
 
 
 def test_the_reference_gives_a_subcommand_its_own_options_and_each_note_once():

@@ -248,7 +248,9 @@ def _of_queues(
     if processes.broker_outage.silences_apps:
         used -= settings.load().external_queues
     served = nodes.served_queues(session) if used else set()
-    found = [replace(problems.NO_WORKER, **vars(obstacle.no_worker(name)), queue=name) for name in sorted(used - served)]
+    found = [
+        replace(problems.NO_WORKER, **vars(obstacle.no_worker(name)), queue=name) for name in sorted(used - served)
+    ]
     stopped = {problem.queue for problem in known if problem.is_outage}
     for queue in queues:
         is_explained = processes.broker_outage.affects(queue.name) or None in stopped or queue.name in stopped

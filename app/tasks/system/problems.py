@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from app.db import connection_limits
 from app.enums import IncidentSubject, ObstacleKind
-from app.monitoring import backups, disks, obstacle
+from app.monitoring import backups, disks, duplicate_machines, obstacle
 from app.tasks.system.problem import Part, Problem
 
 COMMITS_STALLED = Problem(
@@ -110,7 +110,7 @@ QUEUE_STUCK = Problem(
     kind="queue_stuck",
     condition="A queue has workers, but they start no runs, not even its canary (a test run).",
     message="Queue {queue} does not execute runs.",
-    remedy="It has workers. Add one if long runs occupy all their processes. Otherwise check the logs.",
+    remedy="Add a worker if long runs occupy all processes. Otherwise check the logs.",
     part=Part.QUEUES,
     label="Stuck",
     is_outage=True,
@@ -171,8 +171,7 @@ MACHINE_ABSENT = Problem(
 DUPLICATE_MACHINE = Problem(
     kind="duplicate_machine",
     condition="Two hosts are connected under the name of one joined machine.",
-    message="{count} hosts are connected as the machine {name}: {hosts}.",
-    remedy="Stop Punctual on one of them. If you need both, add the second one under another name.",
+    remedy=duplicate_machines.REMEDY,
     part=Part.WORKERS,
     label="Duplicate machine",
     is_warning=True,

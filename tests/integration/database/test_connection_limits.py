@@ -207,7 +207,7 @@ def test_the_doctor_and_a_late_incident_name_a_low_or_reached_limit(
     if expected is None:
         assert (findings, incident["note"]) == ([], bottlenecks.POOL)
         return
-    assert incident["cause"] == (causes.NO_CONNECTIONS if others else "Queue default is behind")
+    assert incident["cause"] == (causes.NO_CONNECTIONS.text if others else "Queue default is behind")
     [finding] = findings
     for sentences in (f"{finding.text} {finding.remedy}", incident["note"]):
         assert expected in sentences

@@ -16,7 +16,7 @@ from app import db
 from app.enums import IncidentKind, Reason, RunState, Trigger
 from app.messages import RunReference
 from app.models import Incident, Task
-from app.monitoring import incidents, recovery
+from app.monitoring import causes, incidents, recovery
 from app.monitoring.incidents import Problem
 from app.runs import transitions
 from app.tasks import extra_runs, lifecycle
@@ -102,7 +102,7 @@ def test_a_reopened_incident_names_the_run_and_the_reason_of_the_new_problem(tas
     fail(manual(task))
     executor.succeed(manual(task), None)
     assert close() == 1
-    second = Problem(task_id=task.id, run_id=uuid4(), note="second", cause="the disk is full")
+    second = Problem(task_id=task.id, run_id=uuid4(), note="second", cause=causes.Cause("host", "the disk is full"))
     with db.transaction() as session:
         incidents.report(session, IncidentKind.FAILED, [second])
     [incident] = find_incidents()

@@ -14,7 +14,7 @@ from app import db, settings
 from app.enums import IncidentKind, NodeKind, Reason, RunState
 from app.messages import EMAIL, WEBHOOK, RunReference
 from app.models import Incident, Run, Task
-from app.monitoring import incidents, nodes
+from app.monitoring import causes, incidents, nodes
 from app.monitoring.incidents import Problem
 from app.notifications import digest, sender
 from app.tasks.system.system_tasks import register
@@ -49,7 +49,10 @@ def _worker(database):
 def report(*tasks, kind=IncidentKind.FAILED, cause=None):
     with db.transaction() as session:
         now = db.now(session)
-        problems = [Problem(task_id=task.id, run_id=uuid4(), slot=now, cause=cause) for task in tasks]
+        problems = [
+            Problem(task_id=task.id, run_id=uuid4(), slot=now, cause=cause and causes.Cause("host", cause))
+            for task in tasks
+        ]
         incidents.report(session, kind, problems)
 
 

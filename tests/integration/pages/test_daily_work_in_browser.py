@@ -14,7 +14,7 @@ from support.tabs import assert_accessible, signed_in_tab
 from app import db
 from app.enums import IncidentKind
 from app.models import Attempt, Run
-from app.monitoring import incidents
+from app.monitoring import causes, incidents
 
 SCREENSHOTS = ROOT / ".data" / "screenshots"
 TASKS = "/api/v1/tasks"
@@ -89,7 +89,10 @@ def test_an_end_in_the_past_is_refused_and_the_form_keeps_its_input(page, client
 def test_late_tasks_are_dismissed_together(page, register):
     late = [UUID(register(name=name)["id"]) for name in ("invoices", "payroll")]
     with db.transaction() as session:
-        problems = [incidents.Problem(task_id=each, cause="Queue default is behind") for each in late]
+        problems = [
+            incidents.Problem(task_id=each, cause=causes.Cause("queue_behind", "Queue default is behind"))
+            for each in late
+        ]
         incidents.report(session, IncidentKind.LATE, problems)
     page.goto("/")
     page.get_by_role("button", name="Dismiss").click()

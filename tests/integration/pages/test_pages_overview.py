@@ -58,7 +58,11 @@ def _fail(*tasks, cause=None, runs=3):
         for task in tasks:
             record(session, now, UUID(task["id"]), runs, RunState.FAILED)
             slots = {"slot": now - timedelta(minutes=runs), "last_slot": now - timedelta(minutes=1)}
-            problems.append(incidents.Problem(task_id=UUID(task["id"]), count=2 * runs, cause=cause, **slots))
+            problems.append(
+                incidents.Problem(
+                    task_id=UUID(task["id"]), count=2 * runs, cause=cause and causes.Cause("host", cause), **slots
+                )
+            )
         incidents.report(session, IncidentKind.FAILED, problems)
 
 
@@ -201,7 +205,11 @@ def test_incidents_with_one_cause_are_one_row_that_opens_to_its_tasks(browser, c
     signs = []
     for number in range(12):
         task = register(name=f"late-{number}")
-        signs.append(incidents.Problem(task_id=task["id"], slot=clock.now(), cause="Queue default is behind"))
+        signs.append(
+            incidents.Problem(
+                task_id=task["id"], slot=clock.now(), cause=causes.Cause("queue_behind", "Queue default is behind")
+            )
+        )
     with db.transaction() as session:
         incidents.report(session, IncidentKind.LATE, signs)
     page = browser.get("/incidents").text
@@ -241,7 +249,7 @@ def test_a_missed_slot_of_a_failing_task_shows_its_own_cause(browser, task):
     _fail(task)
     with db.transaction() as session:
         session.execute(update(Run).values(error={"type": "KeyError", "message": "net_price"}))
-        problem = incidents.Problem(task_id=UUID(task["id"]), cause=causes.MISSED_CAUSE)
+        problem = incidents.Problem(task_id=UUID(task["id"]), cause=causes.NO_BEAT)
         incidents.report(session, IncidentKind.MISSED, [problem])
     failed, missed = re.findall(r'<p class="why">(.*?)</p>', browser.get("/").text)
     assert failed == "KeyError: net_price"

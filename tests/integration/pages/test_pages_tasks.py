@@ -12,7 +12,7 @@ from support.browsing import Tags, add_beat, add_node, record, token
 from app import clock, db
 from app.enums import IncidentKind
 from app.models import Task
-from app.monitoring import incidents
+from app.monitoring import causes, incidents
 from app.tasks import bulk
 
 
@@ -62,7 +62,7 @@ def test_a_restricted_key_counts_only_the_tasks_that_it_sees(browser, visitor, c
         assert f'All <span class="muted">{2 * paused}</span>' in page
         assert f'Paused <span class="muted">{paused}</span>' in page
         assert f"{paused} tasks are healthy, {paused} are paused" in reader.get("/").text
-    problem = incidents.Problem(task_id=UUID(task["id"]), cause="host b fails")
+    problem = incidents.Problem(task_id=UUID(task["id"]), cause=causes.Cause("host", "host b fails"))
     with db.transaction() as session:
         incidents.report(session, IncidentKind.FAILED, [problem])
     assert (browser.get("/tasks").headers["X-Incidents"], guest.get("/tasks").headers["X-Incidents"]) == ("1", "0")

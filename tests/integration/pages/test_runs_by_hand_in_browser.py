@@ -115,7 +115,7 @@ def test_a_follower_warns_before_a_run_by_hand_and_explains_an_outcome_that_it_l
     load = register(name="load", schedule=after(first["name"]))
     problems = [
         incidents.Problem(task_id=UUID(load["id"]), note=followers.OVERLAP_NOTE),
-        incidents.Problem(task_id=UUID(first["id"]), cause=causes.MISSED_CAUSE),
+        incidents.Problem(task_id=UUID(first["id"]), cause=causes.NO_BEAT),
     ]
     db.run_in_transaction(lambda session: incidents.report(session, IncidentKind.MISSED, problems))
     page.goto("/")

@@ -14,7 +14,7 @@ from support.views import ALL_IS_WELL, Views, words
 from app import shards
 from app.enums import ObstacleKind
 from app.models import Node
-from app.tasks.system.problems import Kind
+from app.tasks.system import problems
 
 YEARLY = {"type": "interval", "every": 365 * 86_400}
 
@@ -52,6 +52,8 @@ STATES = [
     State("outdated_client", "warning workers", states.outdated_client, stops_task=False),
     State("connection_limit", "warning database", states.reached_connection_limit, stops_task=False),
     State("disk_nearly_full", "warning disk", states.nearly_full_disk, stops_task=False),
+    State("backup_overdue", "problem backup", states.overdue_backup, stops_task=False),
+    State("contact_failing", "problem channels", states.failing_contact, stops_task=False),
     State("old_snapshot", "warning snapshot", states.old_snapshot, stops_task=False),
     State(
         "auto_paused",
@@ -112,7 +114,7 @@ def check_all_views(views, state, task):
 
 
 def test_the_table_has_each_kind():
-    assert {state.kind for state in STATES} == {*Kind, *ObstacleKind}
+    assert {state.kind for state in STATES} == set(problems.OF_KIND) >= set(ObstacleKind)
 
 
 @pytest.mark.slow

@@ -169,6 +169,8 @@ SYSTEM_SCENES = {
     "disputed_clock": disputed_clock,
     "broker": broker,
     "broker_of_workers": broker_of_workers,
+    "backup": states.overdue_backup,
+    "contact": states.failing_contact,
     "disk": states.nearly_full_disk,
     "duplicate_machine": states.duplicate_machine,
     "machine": states.absent_machine,
@@ -464,8 +466,8 @@ def forget_subjects():
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     "subject",
-    # the release without stored subjects has no incident for a duplicate machine
-    [each for each in (*TASK_SCENES, *SYSTEM_SCENES) if each not in {"broker_of_workers", "duplicate_machine"}],
+    # the release without stored subjects has no other incidents
+    [*TASK_SCENES, "disputed_clock", "broker", "disk", "machine", "module", "source"],
 )
 def test_an_incident_without_a_stored_subject_is_not_notified_again(system, sink, subject):
     states.age_processes()

@@ -16,7 +16,7 @@ from app.messages import COMMAND, UPSTREAM_WAIT
 from app.models import Task, TaskLike
 from app.queries import TaskHealth
 from app.settings import load as load_settings
-from app.tasks.system.problems import Problem
+from app.tasks.system.problem import Problem
 from app.upstream import awaited
 from punctual import CurrentRun, _time_limits, schedule_types
 from punctual.text import masks
