@@ -11,7 +11,7 @@ from app import db
 from app.access import audit_log
 from app.db import run_conditions
 from app.dispatch import firing, held_tasks, outbox
-from app.enums import Wait
+from app.enums import IncidentSubject, Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task, VanishedNode
 from app.monitoring import slow_runs
 from app.notifications import machine_incidents, run_reports, system_incidents
@@ -99,7 +99,7 @@ def _chores_query() -> str:
         due_reports=run_reports.ARE_DUE,
         edited_calendars=exists().where(Calendar.is_retiming),
         idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
-        sources=exists().select_from(Source),
+        sources=exists().select_from(Source) | problem_incidents.is_open(IncidentSubject.SOURCE),
         broken_modules=system_incidents.MODULES_NEED_UPDATE,
         disk_shortages=system_incidents.DISK_NEEDS_UPDATE,
         old_carriers=exists().where(problem_incidents.IS_OLD_CARRIER),

@@ -12,6 +12,7 @@ WITH_STACKS = (
     "tests/integration/scheduling/test_watchdog.py",
     "tests/integration/upgrades/test_releases.py",
     "tests/integration/upgrades/test_upgrade_backup.py",
+    "tests/integration/upgrades/test_upgrade_incidents.py",
     "tests/integration/upgrades/test_upgrade_shards.py",
 )
 """The folders and files whose tests start Punctual's processes."""

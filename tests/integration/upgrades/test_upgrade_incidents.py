@@ -50,25 +50,25 @@ def test_open_incidents_are_not_notified_again_and_still_resolve_their_alerts(te
         migrate(url, previous)
         old_processes = old.start("beat", "worker")
         database.execute(SOURCE, ["before"])
-        poll(lambda: len(keys("trigger")) == 1, within=90, every=0.3)
+        poll(lambda: len(keys("trigger")) == 1, within=40, every=0.3)
 
         migrate(url, ROOT)
         new.start("web", "beat", "worker")
         database.execute(SOURCE, ["meanwhile"])
-        poll(lambda: len(keys("trigger")) == 2, within=90, every=0.3)
+        poll(lambda: len(keys("trigger")) == 2, within=40, every=0.3)
         opened = new.items("/incidents", open=1)
         assert len(database.execute(CARRIERS).fetchall()) == len(opened) == 2
         assert new.get("/cluster")["problems"]["paused_tasks"] == []
 
         old_processes.close()
         database.execute("DELETE FROM nodes WHERE details -> 'release' = '[0, 9]'")  # as after a minute
-        poll(lambda: not database.execute(CARRIERS).fetchall(), within=60, every=0.3)
-        poll(lambda: all(each["remedy"] for each in new.get("/cluster")["obstacles"]), within=60, every=0.3)
+        poll(lambda: not database.execute(CARRIERS).fetchall(), within=40, every=0.3)
+        poll(lambda: all(each["remedy"] for each in new.get("/cluster")["obstacles"]), within=40, every=0.3)
         same = ("task_id", "task_name", "occurrences", "reopened", "closed_at")
         for id_, incident in new.items("/incidents").items():
             assert [incident[field] for field in same] == [opened[id_][field] for field in same]
 
         database.execute("DELETE FROM sources")
-        poll(lambda: len(keys("resolve")) == 2, within=120, every=0.3)
+        poll(lambda: len(keys("resolve")) == 2, within=40, every=0.3)
         assert sorted(keys("resolve")) == sorted(keys("trigger"))
         assert [each["resolution"] for each in new.items("/incidents", open=0).values()] == ["recovered"] * 2
