@@ -11,14 +11,11 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
-from opentelemetry.sdk.trace.sampling import Sampler, SamplingResult
-from opentelemetry.trace import NonRecordingSpan, SpanContext, set_span_in_context
+from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ALWAYS_ON, Sampler, SamplingResult
+from opentelemetry.trace import SpanContext
 
 EXPORT_INTERVAL = 1_000
 """Milliseconds between two exports. If the process is killed, the spans since the last export are lost."""
-
-SAMPLING_CONTEXT = "punctual.sampling_context"
-"""The key under which the context of a root span holds the context of its children."""
 
 LOG_INTERVAL = 3_600.0
 """Seconds between two log lines about failed exports. Otherwise each process would log every second until the collector
@@ -50,7 +47,7 @@ class Ids(RandomIdGenerator):
         """Give these ids to the next span of the calling thread. Return the context in which that span must start."""
         self.next.trace_id = root.trace_id
         self.next.span_id = root.span_id
-        return Context({SAMPLING_CONTEXT: set_span_in_context(NonRecordingSpan(root), Context())})
+        return Context()
 
     def generate_trace_id(self) -> int:
         chosen_id: int | None = self.next.__dict__.pop("trace_id", None)
@@ -62,14 +59,20 @@ class Ids(RandomIdGenerator):
 
 
 class RunSampler(Sampler):
-    """Samples the root span of a run like its children. Otherwise OTEL_TRACES_SAMPLER could drop only the root."""
+    """Keeps the spans of the runs that `tracing.is_sampled` has chosen, unless OTEL_TRACES_SAMPLER is `always_off`.
+
+    The configured sampler would apply the ratio again, and to bits of the run's UUID that are not random.
+    """
 
     def __init__(self, configured: Sampler) -> None:
         self.configured = configured
 
-    def should_sample(self, parent_context: Any, *args: Any, **kwargs: Any) -> SamplingResult:
-        context = (parent_context or {}).get(SAMPLING_CONTEXT, parent_context)
-        return self.configured.should_sample(context, *args, **kwargs)
+    def should_sample(  # type: ignore[override]  # the SDK passes all arguments by position
+        self, parent_context: Any, trace_id: int, name: str, kind: Any = None, attributes: Any = None, *rest: Any
+    ) -> SamplingResult:
+        is_kept = "punctual.run" in (attributes or {}) and self.configured is not ALWAYS_OFF
+        sampler = ALWAYS_ON if is_kept else self.configured
+        return sampler.should_sample(parent_context, trace_id, name, kind, attributes, *rest)
 
     def get_description(self) -> str:
         return self.configured.get_description()
