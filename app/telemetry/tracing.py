@@ -24,9 +24,10 @@ RANDOM_BITS = 48
 
 
 class _Tracing:
-    """The tracer of this process, or None if traces are not sent."""
+    """The tracers of this process. `tracer` is for runs, and is None if traces are not sent."""
 
     tracer: trace.Tracer | None = None
+    request_tracer: trace.Tracer
     provider: Any = None
     ids: Any = None
 
@@ -39,7 +40,8 @@ def start(kind: str) -> None:
     from app.telemetry import tracing_sdk  # noqa: PLC0415 - saves memory if traces are not sent
 
     _Tracing.ids = tracing_sdk.Ids()
-    _Tracing.provider = tracing_sdk.provider(kind, config.OTEL_EXPORTER_OTLP_ENDPOINT, _Tracing.ids)
+    requests, _Tracing.provider = tracing_sdk.providers(kind, config.OTEL_EXPORTER_OTLP_ENDPOINT, _Tracing.ids)
+    _Tracing.request_tracer = requests.get_tracer("punctual")
     _Tracing.tracer = _Tracing.provider.get_tracer("punctual")
 
 
@@ -57,7 +59,7 @@ def request(name: str, headers: Iterable[tuple[str, str]]) -> Iterator[Span | No
         yield None
         return
     parent = propagate.extract({key.lower(): value for key, value in headers})
-    with _Tracing.tracer.start_as_current_span(name, parent, kind=SpanKind.SERVER) as span:
+    with _Tracing.request_tracer.start_as_current_span(name, parent, kind=SpanKind.SERVER) as span:
         yield span
 
 
@@ -120,8 +122,8 @@ def ended(reference: RunReference, state: str) -> None:
     if _Tracing.tracer is None or not is_sampled(reference.run):
         return
     attributes = _attributes(reference) | {"punctual.state": state}
-    context = _Tracing.ids.prepare_root(_root(reference.run))
-    _Tracing.tracer.start_span("run", context, start_time=_nanoseconds(reference.slot), attributes=attributes).end()
+    _Tracing.ids.prepare_root(_root(reference.run))
+    _Tracing.tracer.start_span("run", Context(), start_time=_nanoseconds(reference.slot), attributes=attributes).end()
 
 
 def inject(headers: MutableMapping[str, str]) -> None:
