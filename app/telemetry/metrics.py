@@ -12,11 +12,13 @@ import tempfile
 from bisect import bisect_left
 from collections import Counter as Counted
 from collections.abc import Iterator, Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from prometheus_client import Counter, Histogram, values
 
+from app.enums import Reason, RunState, Trigger
 from app.telemetry import metric_files
 
 PREFIX = "punctual-metrics-"
@@ -176,6 +178,26 @@ REQUESTS = Histogram(
 
 # All processes.
 UNAVAILABLE = Counter("punctual_database_unavailable", "Transactions that failed because PostgreSQL was unavailable.")
+
+
+def start_at_zero() -> None:
+    """Create the series with fixed labels, because `rate` and `increase` ignore the first sample of a series."""
+    failures = {Reason.ERROR, Reason.TIMEOUT, Reason.LOST, Reason.REJECTED, Reason.BUSY}
+    for counter, *labels in (
+        (RUNS, [RunState.SUCCEEDED], [""]),
+        (RUNS, [RunState.RETRYING, RunState.FAILED], failures),
+        (RUNS, [RunState.CANCELLED, RunState.SKIPPED], set(Reason) - failures),
+        (RUNS_FIRED, Trigger),
+        (MESSAGES, ["confirmed", "refused", "returned", "none"]),
+        (LEASES, ["acquired", "released", "lost"]),
+    ):
+        for combination in product(*labels):
+            counter.labels(*combination).inc(0)
+
+
+def start_chores_at_zero(*chores: str) -> None:
+    for metric, chore in product((CHORE, CHORE_WORK, CHORE_FAILURES), chores):
+        metric.labels(chore)
 
 
 @contextlib.contextmanager

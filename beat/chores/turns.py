@@ -71,6 +71,7 @@ class ChoreThread(threading.Thread):
         """The kinds of work that the last search found."""
         self.search = Chore(name="find_work", interval=FIND_INTERVAL, step=self.find_work)
         self.all = [self.search, *chores] if find else list(chores)
+        metrics.start_chores_at_zero(*(chore.name for chore in self.all))
 
     def run(self) -> None:
         """Run due chores until stopped."""

@@ -52,6 +52,7 @@ class Forecaster(Routine):
         self.rest = 0.0
         self.skipped = 0
         self.pace = batches.Pace()
+        metrics.start_chores_at_zero("forecast")
 
     def turn(self) -> bool:
         self.rest = 0.0

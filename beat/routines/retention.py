@@ -62,6 +62,7 @@ class RetentionJob(Routine):
         self.completed_tasks, self.deleted_tasks = retention.Cursor(), retention.Cursor()
         self.renewal = outages.Outage(log)
         self.postponement = outages.Outage(log)
+        metrics.start_chores_at_zero("retention", "prune", "renew_holidays")
 
     def turn(self) -> bool:
         """Delete expired rows. The job has more reasons to wait than other routines, so it logs them itself."""
