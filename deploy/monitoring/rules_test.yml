@@ -394,8 +394,42 @@ tests:
         alertname: NoWeb
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations:
+            exp_annotations: &no-web
               summary: "No web process answers Prometheus: the API is down, and most other alerts cannot fire."
               description: >-
                 Prometheus cannot scrape any web process, so most other alerts cannot fire. Start a web process, and
-                read its logs.
+                read its logs. If you have removed or relabelled the installation, silence the alert for an hour.
+
+  - name: NoWeb fires beside a healthy installation, for an hour if all targets are gone, and otherwise without end
+    interval: 1m
+    input_series:
+      - series: punctual_up{namespace="staging"}
+        values: 1x80
+      - series: punctual_up{namespace="removed"}
+        values: 1x5 stale
+      - series: up{namespace="production", job="punctual-web"}
+        values: 0x80
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: NoWeb
+        exp_alerts:
+          - {exp_labels: {severity: page, namespace: production}, exp_annotations: *no-web}
+          - {exp_labels: {severity: page, namespace: removed}, exp_annotations: *no-web}
+      - eval_time: 70m
+        alertname: NoWeb
+        exp_alerts:
+          - {exp_labels: {severity: page, namespace: production}, exp_annotations: *no-web}
+
+  - name: NoWeb does not fire for a new installation label, a broker's exporter, or workers in another namespace
+    interval: 1m
+    input_series:
+      - series: punctual_up{namespace="production"}
+        values: 1x5 stale
+      - series: punctual_up{namespace="production", installation="shop"}
+        values: _x6 1x10
+      - series: up{namespace="brokers", job="punctual-rabbitmq"}
+        values: 1x15
+      - series: up{namespace="reports", job="punctual-worker"}
+        values: 1x15
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NoWeb, exp_alerts: []}

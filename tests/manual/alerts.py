@@ -13,6 +13,10 @@ This is the runbook for `deploy/monitoring/rules.yml`. Each alert carries its te
 [Monitoring](../guides/operating/monitoring.md#prometheus-alerts) shows how to load the rules.
 
 An alert with severity `page` should wake up the person on call. A `ticket` can wait until morning.
+
+The rules and the dashboard keep installations apart by the target labels `namespace` and `installation`. The Prometheus
+Operator sets the first, and the Helm chart's PodMonitors set the second to the release's name. Elsewhere, add a label
+to each target, as in `static_configs: [{targets: ["web1:8000"], labels: {namespace: staging}}]`.
 """
 
 OBJECTIVE = """

@@ -8,10 +8,12 @@ spec:
     - name: promise
       rules:
         - alert: ErrorBudgetBurnsFast
-          expr: >-
-            max(punctual_slo_missed_ratio{window="1h"}) > 14.4 * 0.001
-            and max(punctual_slo_missed_ratio{window="5m"}) > 14.4 * 0.001
-            and max(punctual_slo_missed_ratio{window="1h"} * punctual_slo_runs{window="1h"}) > 1.5
+          expr: |-
+            max by (namespace, installation) (punctual_slo_missed_ratio{window="1h"}) > 14.4 * 0.001
+            and max by (namespace, installation) (punctual_slo_missed_ratio{window="5m"}) > 14.4 * 0.001
+            and max by (namespace, installation) (
+              punctual_slo_missed_ratio{window="1h"} * punctual_slo_runs{window="1h"}
+            ) > 1.5
           labels: {severity: page}
           annotations:
             summary: "{{ $value | humanizePercentage }} of the runs of the last hour did not start within 10 s."
@@ -20,10 +22,12 @@ spec:
               If it is `fired`, a beat or PostgreSQL is slow. If it is `published`, RabbitMQ is slow. If it is `started`,
               add workers.
         - alert: ErrorBudgetBurns
-          expr: >-
-            max(punctual_slo_missed_ratio{window="6h"}) > 6 * 0.001
-            and max(punctual_slo_missed_ratio{window="30m"}) > 6 * 0.001
-            and max(punctual_slo_missed_ratio{window="6h"} * punctual_slo_runs{window="6h"}) > 1.5
+          expr: |-
+            max by (namespace, installation) (punctual_slo_missed_ratio{window="6h"}) > 6 * 0.001
+            and max by (namespace, installation) (punctual_slo_missed_ratio{window="30m"}) > 6 * 0.001
+            and max by (namespace, installation) (
+              punctual_slo_missed_ratio{window="6h"} * punctual_slo_runs{window="6h"}
+            ) > 1.5
           labels: {severity: page}
           annotations:
             summary: "{{ $value | humanizePercentage }} of the runs of the last six hours did not start within 10 s."
@@ -32,10 +36,12 @@ spec:
               If it is `fired`, a beat or PostgreSQL is slow. If it is `published`, RabbitMQ is slow. If it is `started`,
               add workers.
         - alert: ErrorBudgetBurnsSlowly
-          expr: >-
-            max(punctual_slo_missed_ratio{window="3d"}) > 0.001
-            and max(punctual_slo_missed_ratio{window="6h"}) > 0.001
-            and max(punctual_slo_missed_ratio{window="3d"} * punctual_slo_runs{window="3d"}) > 1.5
+          expr: |-
+            max by (namespace, installation) (punctual_slo_missed_ratio{window="3d"}) > 0.001
+            and max by (namespace, installation) (punctual_slo_missed_ratio{window="6h"}) > 0.001
+            and max by (namespace, installation) (
+              punctual_slo_missed_ratio{window="3d"} * punctual_slo_runs{window="3d"}
+            ) > 1.5
           labels: {severity: ticket}
           annotations:
             summary: "{{ $value | humanizePercentage }} of the runs of three days did not start within 10 s."
@@ -43,7 +49,7 @@ spec:
               Late runs have used 10% of the monthly error budget in three days. Look for a daily burst with `punctual
               forecast`, and spread it out with `jitter`.
         - alert: CanarySilent
-          expr: max by (queue) (punctual_canary_silent) > 0
+          expr: max by (namespace, installation, queue) (punctual_canary_silent) > 0
           for: 15s
           labels: {severity: page}
           annotations:
@@ -52,7 +58,7 @@ spec:
               A queue is not executing runs. Check that the queue exists, and that its worker is running and has free
               processes.
         - alert: TasksOverdue
-          expr: max(punctual_tasks_overdue) > 0
+          expr: max by (namespace, installation) (punctual_tasks_overdue) > 0
           for: 30s
           labels: {severity: page}
           annotations:
@@ -65,16 +71,25 @@ spec:
       rules:
         # most other alerts use the metrics of web and cannot fire without them
         - alert: NoWeb
-          expr: absent(punctual_up)
+          # `absent` cannot name an installation, so a target or a sample of the last hour shows that one exists. The
+          # inner `unless` ignores the old series of an installation that has only gained its `installation` label.
+          expr: |-
+            (
+              group by (namespace, installation) (up{job=~"punctual-(web|beat)"})
+              or group by (namespace, installation) (last_over_time(punctual_up[1h]))
+              unless group by (namespace) (punctual_up)
+            )
+            unless group by (namespace, installation) (punctual_up)
+            or on () absent(punctual_up)
           for: 1m
           labels: {severity: page}
           annotations:
             summary: "No web process answers Prometheus: the API is down, and most other alerts cannot fire."
             description: >-
               Prometheus cannot scrape any web process, so most other alerts cannot fire. Start a web process, and read
-              its logs.
+              its logs. If you have removed or relabelled the installation, silence the alert for an hour.
         - alert: NoBeat
-          expr: max(punctual_nodes{kind="beat"}) == 0
+          expr: max by (namespace, installation) (punctual_nodes{kind="beat"}) == 0
           for: 15s
           labels: {severity: page}
           annotations:
@@ -83,7 +98,7 @@ spec:
               No beat is running, so no task is fired. Start a beat. Each task's `catchup` policy determines what happens
               to its missed runs.
         - alert: OneBeatLeft
-          expr: max(punctual_nodes{kind="beat"}) == 1
+          expr: max by (namespace, installation) (punctual_nodes{kind="beat"}) == 1
           for: 5m
           labels: {severity: ticket}
           annotations:
@@ -91,7 +106,7 @@ spec:
             description: >-
               Only one beat is running, so there is no failover. Start a second beat.
         - alert: BucketWithoutOwner
-          expr: max by (bucket) (punctual_bucket_holders) == 0
+          expr: max by (namespace, installation, bucket) (punctual_bucket_holders) == 0
           for: 30s
           labels: {severity: page}
           annotations:
@@ -100,7 +115,7 @@ spec:
               A bucket of tasks has no beat. The beats find its due tasks in PostgreSQL instead, and fire them 3 s late.
               Check that the beats can reach Redis and have the same `PUNCTUAL_BUCKETS`.
         - alert: BeatHangs
-          expr: max(punctual_oldest_tick_seconds) > 10
+          expr: max by (namespace, installation) (punctual_oldest_tick_seconds) > 10
           for: 15s
           labels: {severity: page}
           annotations:
@@ -108,7 +123,9 @@ spec:
             description: >-
               A beat is blocked. Read the stack trace in its last log line. The usual cause is a slow database.
         - alert: QueueWithoutWorkers
-          expr: max by (queue) (punctual_queue_waiting) > 0 and max by (queue) (punctual_queue_processes) == 0
+          expr: >-
+            max by (namespace, installation, queue) (punctual_queue_waiting) > 0
+            and max by (namespace, installation, queue) (punctual_queue_processes) == 0
           for: 30s
           labels: {severity: page}
           annotations:
@@ -118,7 +135,7 @@ spec:
               queue.
         # the metrics of queues add up all shards, so the workers of another shard hide this case
         - alert: ShardWithoutWorkers
-          expr: max by (shard) (punctual_shard_workers) == 0
+          expr: max by (namespace, installation, shard) (punctual_shard_workers) == 0
           for: 30s
           labels: {severity: page}
           annotations:
@@ -138,7 +155,7 @@ spec:
       rules:
         - alert: PendingPilesUp
           # the maximum, because a run does not count for a second after each attempt to send it
-          expr: max(max_over_time(punctual_oldest_run_seconds{state="pending"}[45s])) > 10
+          expr: max by (namespace, installation) (max_over_time(punctual_oldest_run_seconds{state="pending"}[45s])) > 10
           for: 30s
           labels: {severity: page}
           annotations:
@@ -147,9 +164,9 @@ spec:
               Runs are not being sent to the broker. Check RabbitMQ. Its disk and memory alarms block publishers.
         - alert: RetriesPileUp
           expr: >-
-            sum(rate(punctual_runs_total{state="retrying"}[10m]))
-            > 0.5 * sum(rate(punctual_runs_total{state=~"succeeded|failed"}[10m]))
-            and sum(increase(punctual_runs_total{state="retrying"}[10m])) > 20
+            sum by (namespace, installation) (rate(punctual_runs_total{state="retrying"}[10m]))
+            > 0.5 * sum by (namespace, installation) (rate(punctual_runs_total{state=~"succeeded|failed"}[10m]))
+            and sum by (namespace, installation) (increase(punctual_runs_total{state="retrying"}[10m])) > 20
           for: 5m
           labels: {severity: ticket}
           annotations:
@@ -159,9 +176,9 @@ spec:
               failing.
         - alert: RunsFail
           expr: >-
-            sum(rate(punctual_runs_total{state="failed"}[15m]))
-            > 0.1 * sum(rate(punctual_runs_total{state=~"succeeded|failed"}[15m]))
-            and sum(increase(punctual_runs_total{state="failed"}[15m])) > 10
+            sum by (namespace, installation) (rate(punctual_runs_total{state="failed"}[15m]))
+            > 0.1 * sum by (namespace, installation) (rate(punctual_runs_total{state=~"succeeded|failed"}[15m]))
+            and sum by (namespace, installation) (increase(punctual_runs_total{state="failed"}[15m])) > 10
           for: 5m
           labels: {severity: ticket}
           annotations:
@@ -170,7 +187,7 @@ spec:
               Over 10% of runs fail, and over ten in 15 minutes. Read their errors. A service that they call is probably
               failing.
         - alert: TasksAutoPaused
-          expr: max(punctual_tasks_auto_paused) > 0
+          expr: max by (namespace, installation) (punctual_tasks_auto_paused) > 0
           for: 1m
           labels: {severity: ticket}
           annotations:
@@ -179,7 +196,7 @@ spec:
               Punctual has paused tasks because it cannot fire them. Look up the reason on the System page (`/cluster`),
               then fix and resume the tasks.
         - alert: SystemProblem
-          expr: max by (subject) (punctual_system_problems) > 0
+          expr: max by (namespace, installation, subject) (punctual_system_problems) > 0
           for: 1m
           labels: {severity: ticket}
           annotations:
@@ -188,7 +205,7 @@ spec:
               An incident is about Punctual itself, such as a broken task module. Follow the advice on the overview of the
               web UI.
         - alert: DeadLetters
-          expr: max(punctual_queue_messages{queue="punctual.dead"}) > 0
+          expr: max by (namespace, installation) (punctual_queue_messages{queue="punctual.dead"}) > 0
           for: 1m
           labels: {severity: ticket}
           annotations:
@@ -201,7 +218,7 @@ spec:
     - name: stores
       rules:
         - alert: DatabaseUnavailable
-          expr: max(punctual_up) == 0
+          expr: max by (namespace, installation) (punctual_up) == 0
           for: 15s
           labels: {severity: page}
           annotations:
@@ -210,7 +227,7 @@ spec:
               No web process can reach PostgreSQL, or one of the shards. `punctual_shard_up` is 0 for that shard. Repair
               PostgreSQL. You do not need to restart Punctual.
         - alert: BrokerDoesNotConfirm
-          expr: sum(increase(punctual_messages_total{result=~"none|refused"}[5m])) > 0
+          expr: sum by (namespace, installation) (increase(punctual_messages_total{result=~"none|refused"}[5m])) > 0
           for: 1m
           labels: {severity: page}
           annotations:
@@ -219,7 +236,9 @@ spec:
               RabbitMQ refuses messages, or does not confirm them. Check for a full disk, or a queue that has lost the
               majority of its nodes.
         - alert: DatabaseConnectionsRunOut
-          expr: max(sum without (user) (punctual_database_connections)) > 0.8 * max(punctual_database_connections_max)
+          expr: >-
+            max by (namespace, installation) (sum without (user) (punctual_database_connections))
+            > 0.8 * max by (namespace, installation) (punctual_database_connections_max)
           for: 5m
           labels: {severity: ticket}
           annotations:
@@ -229,9 +248,11 @@ spec:
               or run fewer processes.
         - alert: ChoreFails
           # the chores of the second line run once an hour
-          expr: >-
-            sum by (chore) (increase(punctual_chore_failures_total[10m])) > 3
-            or sum by (chore) (increase(punctual_chore_failures_total{chore=~"make_partitions|prune"}[6h])) > 3
+          expr: |-
+            sum by (namespace, installation, chore) (increase(punctual_chore_failures_total[10m])) > 3
+            or sum by (namespace, installation, chore) (
+              increase(punctual_chore_failures_total{chore=~"make_partitions|prune"}[6h])
+            ) > 3
           for: 1m
           labels: {severity: ticket}
           annotations:

@@ -149,7 +149,7 @@ spec:
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus-operated.monitoring.svc:9090
-        query: max(punctual_forecast_processes{queue="default"})
+        query: max(punctual_forecast_processes{namespace="punctual",queue="default"})
         threshold: "48"  # the small processes that fit into the memory limit of a worker
         ignoreNullValues: "true"
     # A worker that is behind drops the messages of its backlog, and pulls the runs from PostgreSQL.
@@ -157,14 +157,14 @@ spec:
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus-operated.monitoring.svc:9090
-        query: max(punctual_queue_backlog{queue="default"} - punctual_queue_async_backlog)
+        query: max(punctual_queue_backlog{namespace="punctual",queue="default"} - punctual_queue_async_backlog)
         threshold: "48"
         ignoreNullValues: "true"
     - type: prometheus
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus-operated.monitoring.svc:9090
-        query: max(punctual_queue_async_backlog{queue="default"})
+        query: max(punctual_queue_async_backlog{namespace="punctual",queue="default"})
         threshold: "2000"  # as many as a worker executes at once
         ignoreNullValues: "true"
 ---

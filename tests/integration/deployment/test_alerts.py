@@ -1,27 +1,21 @@
 """The alerts and dashboards for Prometheus and Grafana."""
 
-import json
 import re
-import shutil
-import subprocess
 
 import pytest
 import yaml
+from support.prometheus import (
+    DASHBOARD,
+    INSTALLATIONS,
+    MONITORING,
+    PANEL_QUERIES,
+    PANELS,
+    RULES,
+    check_rules,
+    run_promtool,
+    series_name,
+)
 from support.stores import ROOT
-
-MONITORING = ROOT / "deploy/monitoring"
-RULES = [rule for group in yaml.safe_load((MONITORING / "rules.yml").read_text())["groups"] for rule in group["rules"]]
-DASHBOARD = json.loads((MONITORING / "grafana/punctual.json").read_text())
-PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
-
-
-def run_promtool(*arguments):
-    """Run promtool, and return its exit code and its output."""
-    path = shutil.which("promtool") or shutil.which("promtool", path=ROOT / ".data/prometheus/usr/bin")
-    if path is None:
-        pytest.skip("needs promtool: Debian's package prometheus has it")
-    result = subprocess.run([path, *arguments], check=False, capture_output=True, text=True)
-    return result.returncode, result.stdout + result.stderr
 
 
 def test_prometheus_accepts_its_configuration_and_the_rules():
@@ -34,6 +28,43 @@ def test_prometheus_accepts_its_configuration_and_the_rules():
 def test_each_alert_fires_only_when_it_should():
     code, output = run_promtool("test", "rules", str(MONITORING / "rules_test.yml"))
     assert code == 0, output
+
+
+@pytest.mark.slow
+def test_each_alert_fires_for_each_installation_by_itself(tmp_path):
+    # all values stay text, because YAML would read promtool's `0x10` as a number
+    tests = yaml.load((MONITORING / "rules_test.yml").read_text(), yaml.BaseLoader)["tests"]
+    tests = [test for test in tests if "namespace" not in str(test["input_series"])]
+    for test in tests:
+        test["input_series"] = [
+            each | {"series": with_labels(each["series"], labels)}
+            for each in test["input_series"]
+            for labels in INSTALLATIONS
+        ]
+        for case in test["alert_rule_test"]:
+            case["exp_alerts"] = [
+                alert | {"exp_labels": alert["exp_labels"] | labels}
+                for alert in case["exp_alerts"]
+                for labels in INSTALLATIONS
+            ]
+    check_rules(tests, tmp_path)
+
+
+def with_labels(series, labels):
+    name, _, own = series.partition("{")
+    return series_name(name, dict(re.findall(r'(\w+)="(.*?)"', own)) | labels)
+
+
+def test_each_query_of_the_dashboard_selects_one_installation():
+    assert {"namespace", "installation"} <= {variable["name"] for variable in DASHBOARD["templating"]["list"]}
+    for query in PANEL_QUERIES:
+        for selector in re.findall(r"\b(?:punctual|process)_\w+(\{.*?\})?", query):
+            assert 'namespace="$namespace",installation=~"$installation|"' in selector, query
+
+
+def test_no_web_fires_if_prometheus_has_never_found_a_target(tmp_path):
+    query = {"expr": 'count(ALERTS{alertname="NoWeb"})', "exp_samples": [{"labels": "{}", "value": 1}]}
+    check_rules([{"interval": "15s", "promql_expr_test": [query]}], tmp_path)
 
 
 def test_each_alert_has_a_test_case_in_which_it_fires_and_one_in_which_it_does_not():
@@ -52,11 +83,10 @@ def test_the_alerts_page_lists_exactly_the_existing_alerts():
 
 
 def test_each_query_of_the_dashboard_is_valid(tmp_path):
-    queries = [target["expr"] for panel in PANELS for target in panel["targets"]]
-    assert len(queries) > 30
+    assert len(PANEL_QUERIES) > 30
     rules = [
         {"record": f"panel:{number}", "expr": query.replace("$__rate_interval", "1m")}
-        for number, query in enumerate(queries)
+        for number, query in enumerate(PANEL_QUERIES)
     ]
     path = tmp_path / "rules.yml"
     path.write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules}]}))

@@ -322,3 +322,15 @@ def test_the_secret_of_web_has_the_new_name_of_the_session_key_only_if_env_has_i
     data = next(yaml.safe_load_all(result.stdout))["data"]
     assert (data[name], data["SECRET_KEY"], data["SECRET_KEY_FALLBACK"]) == ("bmV3", "bmV3", "b2xk")
     assert ("PUNCTUAL_SESSION_KEY" in data) == (name == "PUNCTUAL_SESSION_KEY")
+
+
+@for_each_overlay
+@pytest.mark.parametrize("namespace", [None, "staging"])
+def test_keda_reads_the_metrics_of_the_overlays_namespace(overlay, namespace, tmp_path):
+    file = copy_overlay(overlay, tmp_path, gateway=False) / "kustomization.yaml"
+    if namespace:
+        file.write_text(file.read_text() + f"namespace: {namespace}\n")
+    queries = [part["query"] for part in walk(build(file.parent)) if "serverAddress" in part]
+    assert len(queries) >= 3
+    for query in queries:
+        assert f'{{namespace="{namespace or "punctual"}",queue="default"}}' in query

@@ -116,12 +116,16 @@ spec:
     {{- $thresholds := dict "max(punctual_forecast_processes{%s})" "48" }}
     {{- $_ := set $thresholds "max(punctual_queue_backlog{%s} - punctual_queue_async_backlog)" "48" }}
     {{- $_ := set $thresholds "max(punctual_queue_async_backlog{%s})" "2000" }}
+    {{- $labels := printf "namespace=%q,queue=%q" $.root.Release.Namespace $queue }}
+    {{- if $.root.Values.podMonitor.enabled }}
+    {{- $labels = printf "%s,installation=%q" $labels $.root.Release.Name }}
+    {{- end }}
     {{- range $query, $threshold := $thresholds }}
     - type: prometheus
       metricType: AverageValue
       metadata:
         serverAddress: {{ quote $keda.prometheusAddress }}
-        query: {{ printf "namespace=%q,queue=%q" $.root.Release.Namespace $queue | printf $query | quote }}
+        query: {{ printf $query $labels | quote }}
         threshold: {{ quote $threshold }}
         ignoreNullValues: "true"
     {{- end }}

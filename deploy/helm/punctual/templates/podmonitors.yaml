@@ -17,7 +17,8 @@ spec:
     - port: {{ $port }}
       path: /metrics
       interval: {{ $.Values.podMonitor.interval }}
-      relabelings:  # the alerts in deploy/monitoring use these job names
+      relabelings:  # the alerts in deploy/monitoring use these labels
         - {targetLabel: job, replacement: punctual-{{ $component }}}
+        - {targetLabel: installation, replacement: {{ quote $.Release.Name }}}
 {{- end }}
 {{- end }}

@@ -14,9 +14,9 @@ patches:
   # the forecast covers both shards, so each scales for half of it
   - target: {kind: ScaledObject, name: punctual-worker}
     patch: |
-      - {op: replace, path: /spec/triggers/2/metadata/query, value: 'max(punctual_forecast_processes{queue="default"}) / 2'}
-      - {op: replace, path: /spec/triggers/3/metadata/query, value: 'max(punctual_queue_backlog{queue="default"} - punctual_queue_async_backlog) / 2'}
-      - {op: replace, path: /spec/triggers/4/metadata/query, value: 'max(punctual_queue_async_backlog{queue="default"}) / 2'}
+      - {op: replace, path: /spec/triggers/2/metadata/query, value: 'max(punctual_forecast_processes{namespace="punctual",queue="default"}) / 2'}
+      - {op: replace, path: /spec/triggers/3/metadata/query, value: 'max(punctual_queue_backlog{namespace="punctual",queue="default"} - punctual_queue_async_backlog) / 2'}
+      - {op: replace, path: /spec/triggers/4/metadata/query, value: 'max(punctual_queue_async_backlog{namespace="punctual",queue="default"}) / 2'}
   - target: {kind: Job, name: punctual-release}
     patch: |
       - op: add
