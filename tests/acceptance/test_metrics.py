@@ -2,16 +2,25 @@
 
 import re
 from contextlib import suppress
+from types import SimpleNamespace
 
 import httpx
 import psutil
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from support.prometheus import INSTALLATIONS, PANEL_QUERIES, RULES, check_rules, series_name
 from support.stores import ON_ONE_BROKER, ROOT, poll
 
+from app.enums import Reason
 from app.telemetry import metrics_server
 
 pytestmark = ON_ONE_BROKER
+
+COUNTED_BY = {"punctual_chore_": ["beat"], "punctual_run_lateness_": ["worker"]}
+"""The kinds of processes that count a metric, by the start of its name. All kinds export the other metrics."""
+
+OPEN_ENDED = ("punctual_attempt_duration_", "punctual_http_request_")
+"""Histograms with too many combinations of labels to start at zero. The dashboard may read them, but no alert."""
 
 
 def get(port, path):
@@ -171,3 +180,119 @@ def test_alerts_and_dashboards_use_existing_metrics(stack, metrics):
         assert names_in[file] - existing_names == set(), file
     in_both = names_in["rules.yml"] & names_in["grafana/punctual.json"]
     assert {"punctual_slo_missed_ratio", "punctual_runs_total"} <= in_both
+
+
+@pytest.fixture(scope="module")
+def scrapes(stack):
+    """Scrape all processes: without beats and workers, after a restart of all, and after a burst of failures."""
+
+    def scrape():
+        return processes(stack) | {"web": [read(stack.port)]}
+
+    def web_with(beats, workers):
+        web = read(stack.port)
+        nodes = [total(web, "punctual_nodes", kind=kind) for kind in ("beat", "worker")]
+        holders = {value for _, value in web.get("punctual_bucket_holders", ())}
+        return nodes == [beats, workers] and holders == {min(beats, 1)} and web
+
+    stack.stop_all()
+    stack.start("web")
+    poll(lambda: read(stack.port), within=60, every=0.1)
+    deserted = {"web": [poll(lambda: web_with(0, 0), within=60, every=0.2)]}
+    stack.restore()
+    poll(lambda: len(processes(stack)["beat"]) == 2, within=60, every=0.2)
+    web = poll(lambda: web_with(2, 1), within=60, every=0.2)
+    fresh = scrape() | {"web": [web]}
+    failing = {"target": "debug.fail", "schedule": {"type": "now"}, "retry": {"max_attempts": 2, "backoff": 0}}
+    tasks = [stack.create(**failing) for _ in range(30)]
+    poll(lambda: total(processes(stack)["worker"][0], "punctual_runs_total", state="failed") >= 30, 60, every=0.2)
+    for task in tasks:  # their incidents would stay open in the shared stack
+        stack.api.delete(f"/tasks/{task['id']}").raise_for_status()
+    return SimpleNamespace(deserted=deserted, fresh=fresh, failed=scrape())
+
+
+def samples(scrape, target_labels):
+    """Return the value of each series that Prometheus would store, except for the buckets of histograms."""
+    values = {}
+    for kind, each in scrape.items():
+        for number, metrics in enumerate(each):
+            target = target_labels | {"job": f"punctual-{kind}", "instance": f"{kind}{number}"}
+            values[series_name("up", target)] = 1
+            for name in metrics:
+                if not name.endswith("_bucket"):
+                    values |= {series_name(name, labels | target): value for labels, value in metrics[name]}
+    return values
+
+
+def replay(before, after, alerts, firing_for, folder):
+    """Assert that all `alerts` fire for exactly these installations, seven minutes after the samples have changed."""
+    series = []
+    for name in before | after:
+        values = [before.get(name, "_")] * 3 + [after.get(name, "stale")] * 8
+        series.append({"series": name, "values": " ".join(map(str, values))})
+    firing = f'ALERTS{{alertstate="firing",alertname=~"{"|".join(alerts)}"}}'
+    expected = [series_name("", labels | {"alertname": alert}) for alert in alerts for labels in firing_for]
+    query = {
+        "expr": f"group by (alertname, namespace, installation) ({firing})",
+        "eval_time": "10m",
+        "exp_samples": [{"labels": labels, "value": 1} for labels in expected],
+    }
+    check_rules([{"interval": "1m", "input_series": series, "promql_expr_test": [query]}], folder, interval="1m")
+
+
+def test_the_first_failures_after_a_start_raise_alerts(scrapes, tmp_path):
+    replay(samples(scrapes.fresh, {}), samples(scrapes.failed, {}), ["RunsFail", "RetriesPileUp"], [{}], tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("production", "staging"),
+    [(INSTALLATIONS[0], INSTALLATIONS[1]), ({"namespace": "production"}, {"namespace": "staging"})],
+    ids=["releases", "namespaces"],
+)
+def test_a_healthy_installation_mutes_no_alert_of_another(scrapes, tmp_path, production, staging):
+    healthy = samples(scrapes.fresh, staging)
+    before = healthy | samples(scrapes.fresh, production)
+    deserted = healthy | samples(scrapes.deserted, production)
+    replay(before, deserted, ["NoBeat", "BucketWithoutOwner"], [production], tmp_path)
+    replay(before, healthy, ["NoWeb"], [production], tmp_path)
+
+
+def counters_in(queries):
+    """Yield the name of each metric whose growth a query reads, with each label and value that it selects."""
+    for query in queries:
+        for name, matchers in re.findall(r"\b(?:i?rate|increase)\(\s*(punctual_\w+)(\{.*?\})?", query):
+            yield name, {}
+            for label, values in re.findall(r'(\w+)=~?"([^"$]+)"', matchers):
+                yield from ((name, {label: value}) for value in values.split("|"))
+
+
+def is_exported(scrape, name, labels):
+    """Return whether each process that can count a metric exports it with these labels."""
+    kinds = next((kinds for start, kinds in COUNTED_BY.items() if name.startswith(start)), scrape)
+    return all(
+        any(labels.items() <= has.items() for has, _ in metrics.get(name, ()))
+        for kind in kinds
+        for metrics in scrape[kind]
+    )
+
+
+def test_a_fresh_process_exports_each_counter_that_alerts_and_the_dashboard_read(scrapes):
+    wanted = list(counters_in(rule["expr"] for rule in RULES))
+    assert ("punctual_messages_total", {"result": "refused"}) in wanted
+    wanted += [(name, labels) for name, labels in counters_in(PANEL_QUERIES) if not name.startswith(OPEN_ENDED)]
+    assert [each for each in wanted if not is_exported(scrapes.fresh, *each)] == []
+
+
+def test_a_fresh_process_exports_each_label_value_that_the_code_counts(scrapes):
+    files = [path for package in ("app", "beat", "web", "workers") for path in (ROOT / package).rglob("*.py")]
+    source = "".join(path.read_text() for path in files if path.name != "shard_chores.py")  # the stack has one shard
+    wanted = [("punctual_runs_total", {"reason": reason}) for reason in Reason]
+    for name, label, pattern in [
+        ("punctual_messages_total", "result", r"MESSAGES\.labels\("),
+        ("punctual_leases_total", "move", r"LEASES\.labels\("),
+        ("punctual_chore_failures_total", "chore", r"(?:Chore\(\s*name=|measure_turn\(|CHORE_FAILURES\.labels\()"),
+    ]:
+        values = re.findall(pattern + r'"(\w+)"', source)
+        assert values, pattern
+        wanted += [(name, {label: value}) for value in values]
+    assert [each for each in wanted if not is_exported(scrapes.fresh, *each)] == []
