@@ -25,26 +25,16 @@ ACCEPT_TIMEOUT = 600.0
 one, a mail that the server still accepts would be sent again."""
 
 AUTHENTICATED_CODE = 235
+WRONG_LOGIN_CODE = 535
 
-MIN_PERMANENT_CODE = 500
-"""The lowest SMTP status code of a permanent error, after which another attempt would be refused too."""
+UNKNOWN_ADDRESS = re.compile(r"5\d\d 5\.1\.([1236]|10)\b")
+"""The enhanced status codes (RFC 3463 and 7505) of a recipient that does not exist."""
 
-BUDGET = re.compile(
-    r"\b[45]\.4\.5\b|quota|\brate(?:\b|limit)|throttl|too many (?:mess|e?mail|conn|login)"
-    r"|(?:send|sending|daily|hourly|messages?|mails?|relay|connections) limit|per (?:minute|hour|day)",
-    re.IGNORECASE,
-)
-"""A refusal for the sender's rate or quota. Only some providers use the status code of RFC 3463 for it."""
-
-OTHER_CAUSE = re.compile(
-    r"\b[45]\.(?:1\.1|2\.[23]|3\.4)\b|mailbox.{0,20}(?:full|quota|over)|(?:user|recipient) (?:is )?over.?quota"
-    r"|recipient quota|message size|too large|spam rate",
-    re.IGNORECASE,
-)
-"""An unknown address, a full mailbox or an oversized mail. Their refusals may mention a quota too."""
+OVERSIZED = re.compile(r"5\d\d 5\.(2\.3|3\.4)\b")
+"""The enhanced status codes of a mail that is too large for the mailbox or the server."""
 
 BUDGET_DELAY = timedelta(minutes=40)
-"""A mail of this age waits as long after each refusal for rate or quota, so that its attempts outlast a daily quota."""
+"""A mail of this age waits as long after each refusal, so that its attempts outlast a daily quota."""
 
 
 def send(notice: text.Notice, to: str) -> dict[str, Any]:
@@ -67,12 +57,10 @@ def send(notice: text.Notice, to: str) -> dict[str, Any]:
             connection.sock.settimeout(TIMEOUT)
     except smtplib.SMTPRecipientsRefused as exc:
         [(code, reply)] = exc.recipients.values()
-        raise _refusal_error(code, reply, notice) from None
-    except (smtplib.SMTPDataError, smtplib.SMTPSenderRefused, smtplib.SMTPAuthenticationError) as exc:
-        raise _refusal_error(exc.smtp_code, exc.smtp_error, notice) from None
+        raise _refusal_error(smtplib.SMTPResponseException(code, reply), notice) from None
+    except smtplib.SMTPResponseException as exc:
+        raise _refusal_error(exc, notice) from None
     except (OSError, smtplib.SMTPException) as exc:
-        if isinstance(exc, smtplib.SMTPResponseException) and _is_about_budget(exc.smtp_error):
-            raise _refusal_error(exc.smtp_code, exc.smtp_error, notice) from None
         raise errors.DeliveryFailed(f"{server.host} port {server.port}: {type(exc).__name__}: {exc}") from None
     return {"sent": True, "message_id": mail["Message-ID"]}
 
@@ -140,23 +128,19 @@ def _log_in(smtp: smtplib.SMTP, user: str, password: str) -> None:
         raise smtplib.SMTPAuthenticationError(code, reply)
 
 
-def _decode(reply: bytes | str) -> str:
-    return reply.decode(errors="replace") if isinstance(reply, bytes) else reply
-
-
-def _is_about_budget(reply: bytes | str) -> bool:
-    reason = " ".join(word for word in _decode(reply).split() if "@" not in word)  # an address may contain "quota"
-    return bool(BUDGET.search(reason)) and not OTHER_CAUSE.search(reason)
-
-
-def _refusal_error(code: int, reply: bytes | str, notice: text.Notice) -> Exception:
-    message = f"The mail server refused the mail: {code} {markup.single_line(_decode(reply))}"
-    if _is_about_budget(reply):
-        advice = f"If tasks mail their output, create or lower the limit {MAILED_OUTPUT} to leave room for alerts."
-        is_old = clock.now() - datetime.fromisoformat(notice["at"]) > BUDGET_DELAY
-        after = BUDGET_DELAY.total_seconds() if is_old else None
-        return errors.DeliveryFailed(f"{message.removesuffix('.')}. {advice}", after)
-    return errors.Undeliverable(message) if code >= MIN_PERMANENT_CODE else errors.DeliveryFailed(message)
+def _refusal_error(refusal: smtplib.SMTPResponseException, notice: text.Notice) -> Exception:
+    """Judge a refusal by its codes. A plain 550 is retried, because providers also use it for their rate limits."""
+    words = refusal.smtp_error if isinstance(refusal.smtp_error, str) else refusal.smtp_error.decode(errors="replace")
+    reply = f"{refusal.smtp_code} {markup.single_line(words)}"
+    message = f"The mail server refused the mail: {reply}"
+    is_wrong_login = isinstance(refusal, smtplib.SMTPAuthenticationError) and refusal.smtp_code == WRONG_LOGIN_CODE
+    is_unknown = UNKNOWN_ADDRESS.match(reply) and not isinstance(refusal, smtplib.SMTPSenderRefused)
+    if is_wrong_login or is_unknown or OVERSIZED.match(reply):
+        return errors.Undeliverable(message)
+    advice = f"If mailed output uses up your provider's rate, create or lower the limit {MAILED_OUTPUT}."
+    is_old = clock.now() - datetime.fromisoformat(notice["at"]) > BUDGET_DELAY
+    after = BUDGET_DELAY.total_seconds() if is_old else None
+    return errors.DeliveryFailed(f"{message.removesuffix('.')}. {advice}", after)
 
 
 def _message_id(notice: str, sender: str) -> str:

@@ -126,37 +126,52 @@ def test_a_temporary_rejection_of_a_mail_is_retried_and_a_permanent_one_is_not(b
 
 
 @pytest.mark.parametrize(
-    ("answer", "raised", "is_about_budget"),
+    "answer",
     [
-        ("550 5.4.5 Try again tomorrow", DeliveryFailed, True),
-        ("554 5.2.0 STOREDRV.Submission.Exception:SubmissionQuotaExceededException", DeliveryFailed, True),
-        ("550 Domain example.com has exceeded the max emails per hour", DeliveryFailed, True),
-        ("451 4.4.2 Message submission rate for this client has exceeded the configured limit", DeliveryFailed, True),
-        ("454 Throttling failure", DeliveryFailed, True),
-        ("451 4.7.1 Greylisted", DeliveryFailed, False),
-        ("552 5.2.2 The recipient is over quota", Undeliverable, False),
-        ("552 User is over quota", Undeliverable, False),
-        ("552 Quota exceeded, the mailbox for this user is full", Undeliverable, False),
-        ("554 Recipient address rejected: User over quota", Undeliverable, False),
-        ("552 Message size exceeds message limit", Undeliverable, False),
-        ("550 Rejected for a high spam rate", Undeliverable, False),
-        ("550 The sender <quota-alerts@example.com> is unknown", Undeliverable, False),
-        ("550 5.4.5 Daily user sending quota exceeded, to limit spam", DeliveryFailed, True),
-        ("552 5.3.4 Message size exceeds fixed limit", Undeliverable, False),
-        ("550 <quota@corporate.example.com> is unknown", Undeliverable, False),
+        "550 Too many requests. You can only make 2 requests per second.",
+        "550 5.2.2 Submission quota exceeded",
+        "550 5.4.6 Unusual sending activity detected. Please try after sometime.",
+        "550 5.4.5 Daily user sending limit exceeded.",
+        "550 5.1.8 Access denied, bad outbound sender",
+        "550 5.1.90 You have reached your daily limit for message recipients",
+        "554 5.7.1 Relay access denied for 10.5.1.1",
+        "550 No such user",
+        "552 Message size exceeds message limit",
+        "450 4.1.1 Recipient address rejected: unverified address",
+        "451 5.1.1 The directory is unavailable",
+        "454 Throttling failure",
     ],
 )
-def test_a_refusal_for_rate_or_quota_is_retried_and_recommends_the_limit(box, answer, raised, is_about_budget):
+def test_a_refusal_without_a_final_code_is_retried_whatever_its_words(box, answer):
     box.refusals = [answer]
-    with pytest.raises(raised, match=answer) as refusal:
-        mail.send(NOTICE, "quota@corporate.example.com")
-    assert ("mailed-output" in str(refusal.value)) == is_about_budget
+    with pytest.raises(DeliveryFailed, match=f"{answer}.*mailed-output"):
+        mail.send(NOTICE, TO)
 
 
-@pytest.mark.parametrize("step", ["greeting", "AUTH", "MAIL", "RCPT", "DATA", "."])
-def test_a_quota_error_is_retried_at_each_step_of_the_dialogue(use, tls, step):
+@pytest.mark.parametrize("code", ["5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.3", "5.3.4"])
+def test_the_code_of_an_unknown_address_or_an_oversized_mail_is_final_whatever_its_words(box, code):
+    box.refusals = [f"550 {code} Rate limit exceeded"]
+    with pytest.raises(Undeliverable, match=code):
+        mail.send(NOTICE, TO)
+
+
+@pytest.mark.parametrize(
+    ("step", "answer", "raised"),
+    [
+        *((step, "550 5.4.5", DeliveryFailed) for step in ("greeting", "AUTH", "MAIL", "RCPT", "DATA", ".")),
+        ("AUTH", "535 5.7.8", Undeliverable),
+        ("AUTH", "454 4.7.0", DeliveryFailed),
+        ("RCPT", "535 5.7.8", DeliveryFailed),
+        ("MAIL", "550 5.1.1", DeliveryFailed),  # here it is about the sender
+        ("RCPT", "550 5.1.1", Undeliverable),
+        (".", "550 5.1.1", Undeliverable),
+        ("MAIL", "552 5.3.4", Undeliverable),
+        (".", "552 5.3.4", Undeliverable),
+    ],
+)
+def test_a_refusal_is_judged_by_its_code_and_its_step_of_the_dialogue(use, tls, step, answer, raised):
     replies = {"greeting": "220 hello", "EHLO": "250-hello\r\n250 AUTH PLAIN", "AUTH": "235 ok", "DATA": "354 go on"}
-    replies[step] = "550-5.4.5 Not today.\r\n550 5.4.5 Try again tomorrow."
+    replies[step] = f"{answer.replace(' ', '-')} Not today.\r\n{answer} Try again tomorrow."
 
     class Dialogue(socketserver.StreamRequestHandler):
         def handle(self):
@@ -172,7 +187,7 @@ def test_a_quota_error_is_retried_at_each_step_of_the_dialogue(use, tls, step):
         server.socket, server.timeout = tls.wrap_socket(server.socket, server_side=True), 30
         use(f"smtps://user:s3cret@localhost:{server.server_address[1]}")
         threads.submit(server.handle_request)
-        with pytest.raises(DeliveryFailed, match=r"550 5\.4\.5 Not today.*mailed-output"):
+        with pytest.raises(raised, match=f"{answer} Not today"):
             mail.send(NOTICE, TO)
 
 
