@@ -105,7 +105,7 @@ class NotifySchema(RowSchema):
     """Which incidents of a task are notified, and to whom.
 
     Without a channel, webhook or address, the default contacts are notified. An empty `on` disables notifications about
-    incidents. A change that omits `runs` or `slow_after` keeps the stored value.
+    incidents.
     """
 
     on = ShortList(
@@ -174,20 +174,19 @@ class NotifySchema(RowSchema):
     )
     runs = Choice(
         ReportedRuns,
+        load_default=ReportedRuns.NONE.value,
         metadata={
             "description": "Send a message with the output when a run ends: never, if the run has failed, if it has"
-            " printed or logged something, or always. Paging services and the default webhook get none.",
-            "default": str(ReportedRuns.NONE),
+            " printed or logged something, or always. Paging services and the default webhook get none."
         },
     )
     slow_after = Seconds(
         1,
         YEAR,
         allow_none=True,
+        load_default=None,
         metadata={
-            "description": "Open a `late` incident if a run has not ended this long after its start. The run"
-            " continues.",
-            "default": None,
+            "description": "Open a `late` incident if a run has not ended this long after its start. The run continues."
         },
     )
 

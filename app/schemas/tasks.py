@@ -262,8 +262,8 @@ class TaskSchema(SizedSchema):
     notify = fields.Nested(
         NotifySchema,
         allow_none=True,
+        load_default=None,
         metadata={
-            "default": None,  # not on loading, because null also resets the parts that an omission keeps
             "description": "Which incidents are notified, and to whom. null, or an object without a contact, uses the"
             " contacts from the settings.",
         },

@@ -11,7 +11,6 @@ from app.arguments import placeholders
 from app.json_values import format_time
 from app.messages import COMMAND
 from app.models import Task
-from app.tasks import columns
 from app.tasks.checks import consequences
 
 Fields = Mapping[str, Any]
@@ -34,15 +33,13 @@ def remember(task: Task) -> Before:
 
 def warnings(session: Session, before: Before, task: Task, now: datetime, sent: Fields | None = None) -> list[str]:
     """Return the warnings about a changed task. `sent` are the fields of a change that is no complete definition."""
-    found = _dropped_contacts(before.notify, task.notify or {})
+    found = _dropped_contacts(before.notify, task.notify or {}) if sent is None else []
     found += _redirected_output(before.notify, task.notify or {})
     found += _lost_skips(before.skips, task, now)
     found += _dropped_call(before.function, task)
     found += consequences.of_rename(session, before.name, task)
     if sent and "schedule" in sent:
         found += _dropped_parts(before.schedule, sent["schedule"], task.schedule)
-    if sent and sent.get("notify") is not None:
-        found += _dropped_options(before.notify, sent["notify"])
     return found
 
 
@@ -70,17 +67,6 @@ def _contacts(notify: Fields) -> list[str]:
     if notify.get("webhook"):  # only its host, because its path may be secret
         names.append(f"{urlsplit(notify['webhook']).hostname} by webhook")
     return [*names, *notify.get("email", ())]
-
-
-def _dropped_options(before: Fields, sent: Fields) -> list[str]:
-    dropped = []
-    for name in ("on", "after_failures", "remind_after"):
-        default = columns.NOTIFY_DEFAULTS[name]
-        if name not in sent and before.get(name, default) != default:
-            dropped.append(name)
-    if not dropped:
-        return []
-    return [f"notify is replaced as a whole, so these parts have their defaults again: {', '.join(dropped)}."]
 
 
 def _dropped_parts(before: Mapping[str, Any], sent: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:

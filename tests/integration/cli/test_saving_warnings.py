@@ -65,11 +65,11 @@ def test_an_ordinary_schedule_has_no_warning(save, schedule):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_each_way_to_change_a_task_warns_of_its_schedule_and_its_lost_contacts(save, way):
+def test_each_way_to_change_a_task_warns_of_its_schedule_and_of_contacts_lost_by_omission(save, way):
     save(notify=NOTIFY)
     assert "warning" not in save(way, notify=NOTIFY, description="new")
     warnings = save(way, notify={"remind_after": "4h"}, schedule=cron("0 9 31 * *"))
-    assert DROPPED in warnings
+    assert (DROPPED in warnings) != way.startswith("tasks change")
     assert "Day 31" in warnings
     assert "hidden-path" not in warnings
 
@@ -87,9 +87,17 @@ def test_an_earlier_version_names_the_contacts_that_it_lacks(punctual, save):
     assert DROPPED in punctual("tasks", "restore", "pay", "--version", "1").stderr
 
 
-def test_a_whole_notify_names_the_options_that_it_resets(punctual, save):
+def test_removing_a_contact_explicitly_causes_no_warning(ask, save):
     save(notify=NOTIFY)
-    assert "defaults again: after_failures." in punctual("tasks", "change", "pay", "--set", "notify={}").stderr
+    task = ask("tasks", "change", "pay", "--set", "notify.email=[]")
+    assert (task["notify"]["email"], task["notify"]["webhook"]) == ([], NOTIFY["webhook"])
+    assert "warnings" not in task
+
+
+def test_a_change_cannot_reset_notify_and_set_one_of_its_parts(punctual, save):
+    save(notify=NOTIFY)
+    words = ("tasks", "change", "pay", "--set", "notify=null", "--set", "notify.after_failures=2")
+    assert "resets notify" in punctual(*words, code=2).stderr
 
 
 def test_setting_a_part_keeps_the_other_parts(ask, save):

@@ -322,7 +322,7 @@ def test_an_email_address_is_rejected_if_no_mail_server_is_configured(client, co
     }
 
 
-def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, register):
+def test_notify_gets_defaults_is_merged_and_is_exported(client, register):
     task = register(name="mine", notify={"email": ["me@example.com"]})
     every = ["failed", "late", "missed", "paused"]
     added = {"runs": "none", "slow_after": None}
@@ -340,7 +340,7 @@ def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, reg
     assert changed["notify"] == {
         "on": ["failed"],
         "webhook": "https://example.com/h",
-        "email": [],
+        "email": ["me@example.com"],
         "channels": [],
         "after_failures": 1,
         "remind_after": None,

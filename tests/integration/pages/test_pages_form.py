@@ -354,6 +354,16 @@ def test_a_new_start_moves_an_interval_unless_its_first_run_was_chosen(client, s
     assert client.get(f"/api/v1{address}").json["next_run_at"] == f"2090-01-08T{first}:00.000Z"
 
 
+def test_the_form_removes_all_contacts_and_options_to_notify_nobody(client, send, browser, register):
+    task = register(notify={"webhook": "https://example.com/a", "after_failures": 3, "runs": "all", "slow_after": 9})
+    address = f"/tasks/{task['id']}"
+    shown = form_values_of(browser.get(f"{address}/edit").text)
+    emptied = {"notify": "nobody", "notify_webhook": "", "notify_runs": "none", "notify_slow_after": ""}
+    send(f"{address}/edit", **shown | emptied | {"save": "yes"})
+    notify = client.get(f"/api/v1{address}").json["notify"]
+    assert {name: value for name, value in notify.items() if value} == {"after_failures": 1, "runs": "none"}
+
+
 def test_the_form_names_a_contact_that_it_removes(send, browser):
     address = send("/tasks/new", **FORM | {"notify_webhook": "https://example.com/a"}).headers["Location"]
     shown = form_values_of(browser.get(f"{address}/edit").text)

@@ -124,8 +124,6 @@ def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Ma
     fields = file_fields | option_fields | set_fields
     if options["wait_for"]:
         fields = _with_wait(fields, options)
-    if _sets_part_of_notify(options):  # the API replaces it as a whole, but merges the other policies
-        fields.setdefault("notify", present.get("notify"))
     _set_parts(fields, options)
     if options["attempts"]:
         if "retry.max_attempts" in dict(options["fields"]):
@@ -149,10 +147,6 @@ def _with_wait(fields: Json, options: Json) -> Json:
             " Put the job into a second task, with --after and the name of the waiting task."
         )
     return {"args": []} | _with_argument(fields, "--wait-for", "upstream.wait", "tasks", list(options["wait_for"]))
-
-
-def _sets_part_of_notify(options: Json) -> bool:
-    return any(name.startswith("notify.") for name, _ in options["fields"])
 
 
 def _set_parts(fields: Json, options: Json) -> None:
@@ -227,7 +221,7 @@ def needs_present(options: Json) -> bool:
 
 
 def _changes_part(options: Json) -> bool:
-    return any(options[name] for name in PARTIAL_OPTIONS) or _sets_part_of_notify(options)
+    return any(options[name] for name in PARTIAL_OPTIONS)
 
 
 def copies_present(options: Json, changes: Json, present: Mapping[str, Any]) -> bool:
@@ -263,6 +257,8 @@ def _check_whole_fields(options: Json, whole: Json) -> None:
     if "schedule" in whole and schedule_options.has_only_parts(options):
         flag = "--" + min(schedule_options.parts(options)).replace("_", "-")
         raise click.UsageError(f"--set or --file gives the schedule. Put the value of {flag} there too.")
+    if whole.get("notify", {}) is None and any(name.startswith("notify.") for name in whole):
+        raise click.UsageError("--set or --file resets notify. Set its parts in a second command.")
     if "labels" in whole and options["labels"]:
         raise click.UsageError("--set or --file replaces all labels. Put the value of --label there too.")
     if "labels" in whole and options["removed_labels"]:
