@@ -33,6 +33,9 @@ ALERT_KEYS = ("dedup", "entity_id", "thirdparty", "external_id", "alias")
 ALERT_APIS = {opsgenie.NotifyOpsgenie: opsgenie.OPSGENIE_API_LOOKUP, jira.NotifyJira: jira.JIRA_API_LOOKUP}
 """The services with Opsgenie's API, and its URL in each region."""
 
+DISCORD_API = re.compile(r"^https://(ptb\.|canary\.)?discord(app)?\.com/api(/v\d+)?/", re.IGNORECASE)
+"""The beginnings of Discord's webhook URLs. Apprise accepts none with a subdomain or a version."""
+
 NTFY_MAX_BYTES = 4_000
 """ntfy rejects a text of 4,096 bytes, or turns it into a file."""
 
@@ -62,7 +65,7 @@ def send(order: dict[str, Any]) -> dict[str, Any]:
     alerts = order["alerts"]
     if key_name is None:
         alerts = [] if order["only_pagers"] else [None]
-    seen = _watch_requests(order["url"])
+    seen = _watch_requests(order["url"], order["text"]["title"] if isinstance(service, slack.NotifySlack) else None)
     for alert in alerts:
         if key_name:
             setattr(service, key_name, alert)
@@ -95,7 +98,7 @@ def uses_http(plugin: type[Any]) -> bool:
 
 def _service(url: str) -> Any:
     try:
-        return apprise.Apprise.instantiate(url, asset=ASSET)
+        return apprise.Apprise.instantiate(DISCORD_API.sub("https://discord.com/api/", url), asset=ASSET)
     except Exception:  # noqa: BLE001 - a plugin's parser may raise anything
         return None
 
@@ -177,12 +180,23 @@ def _fits(service: Any, message: str) -> bool:
     return bool(len(message) <= service.body_maxlen)
 
 
-def _watch_requests(url: str) -> Requests:
+def _add_slack_preview(request: requests.PreparedRequest, headline: str) -> None:
+    """Move the headline into `text`. Apprise sends only an attachment, for which a phone shows no preview."""
+    message = json.loads(request.body) if isinstance(request.body, str | bytes) else {}
+    if "attachments" in message:
+        message["attachments"][0].pop("title", None)
+        message |= {"text": headline.replace("&", "&amp;"), "mrkdwn": False}
+        request.prepare_body(json.dumps(message), None)
+
+
+def _watch_requests(url: str, slack_preview: str | None) -> Requests:
     """Return an object that receives the results of all further requests."""
     seen = Requests()
     send_request = requests.Session.send
 
     def watched(session: requests.Session, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        if slack_preview:
+            _add_slack_preview(request, slack_preview)
         try:
             response = send_request(session, request, **options)
         except requests.RequestException as exc:

@@ -9,9 +9,10 @@ from support.chat_services import CHANNELS, PATHS, TOKEN
 from support.notifying import PAGES, deliver, fail, recover
 from support.stores import ROOT
 
-from app import db
+from app import db, settings
 from app.models import Run
 from app.notifications import delivery_runs
+from app.notifications.transports import channel_urls
 
 
 @pytest.fixture
@@ -93,6 +94,28 @@ def test_teams_gets_twenty_incidents_with_working_links_and_no_markup_of_users(s
         assert f"{task.name}: a run failed" in body
         assert f"[Task]({PAGES}/tasks/{task.id})" in body
     assert body.count("- Why: \\*\\*диск\\*\\* \\[pay\\]\N{ZERO WIDTH SPACE}(") == 20
+
+
+@pytest.mark.parametrize("options", ["", "?blocks=yes"])
+def test_slack_gets_the_headline_as_its_preview_text_without_mentions(services, use, create, options):
+    use(CHANNELS["PUNCTUAL_CHANNEL_SLACK"] + options)
+    fail(create(name="R&D_sync <!channel> @here"), note="disk full")
+    deliver()
+    [message] = services.accepted["slack"]
+    assert message["text"] == "R&amp;D_sync \u2039!channel\u203a @\N{ZERO WIDTH SPACE}here failed"
+    assert message["mrkdwn"] is False
+    [attachment] = message["attachments"]
+    assert "disk full" in str(attachment)
+    assert "title" not in attachment  # Slack would show the headline twice
+
+
+@pytest.mark.parametrize("start", ["ptb.discord.com/api", "canary.discordapp.com/api/v9", "discord.com/api/v10"])
+def test_the_other_forms_of_a_discord_url_are_accepted(services, use, create, start):
+    use(f"https://{start}/webhooks/1234567890/{TOKEN}?thread_id=4711")
+    assert channel_urls.warnings(settings.load().PUNCTUAL_CHANNEL_NAME) == []
+    fail(create())
+    deliver()
+    assert services.addresses == [f"{PATHS['discord']}?thread_id=4711"]
 
 
 def test_a_discord_url_keeps_its_thread(services, use, create):
