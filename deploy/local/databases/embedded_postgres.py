@@ -7,9 +7,11 @@ import shutil
 import signal
 import stat
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -34,7 +36,7 @@ SOCKET_NAME_BYTES = len(f"/.s.PGSQL.{PORT}.lock")
 SOCKET_PATH_BYTES = 103
 """The kernel's limit: 107 on Linux, 103 on macOS."""
 
-START_TIMEOUT = 60.0  # recovery after a crash may take a while
+START_TIMEOUT = 60.0  # does not count a recovery, because a stopped one would begin again at the same checkpoint
 SETTINGS = {
     "listen_addresses": "",
     "unix_socket_permissions": "0700",
@@ -77,7 +79,14 @@ class Running:
 
     def start(self) -> None:
         self.process.start()
-        supervisor.wait_until(self.server.is_ready, [self.process], timeout=START_TIMEOUT, name="PostgreSQL")
+        wait_until = partial(supervisor.wait_until, processes=[self.process], timeout=START_TIMEOUT, name="PostgreSQL")
+        wait_until(lambda: postgres_files.is_starting(self.folder) or self.server.is_ready())
+        report_at = time.monotonic() + 5  # an ordinary start is over by then
+        while postgres_files.is_starting(self.folder) and not self.process.ended.wait(supervisor.POLL_INTERVAL):
+            if time.monotonic() > report_at:
+                supervisor.print_event("PostgreSQL", f"is recovering its data, waiting; see {self.process.program.log}")
+                report_at += START_TIMEOUT
+        wait_until(self.server.is_ready)
 
     def reload(self) -> None:
         """Make the server read its rules and certificates again."""

@@ -40,6 +40,13 @@ def require_stopped(folder: Path, sockets: Path) -> None:
         time.sleep(POLL_INTERVAL)
 
 
+def is_starting(folder: Path) -> bool:
+    """Return whether the server starts or recovers. Like `pg_ctl`, read that from the last line of its lock."""
+    with suppress(FileNotFoundError):
+        return (folder / LOCK).read_bytes().endswith(b"\nstarting\n")
+    return False
+
+
 def remove_locks(folder: Path, sockets: Path) -> None:
     """Remove the locks of a server that has ended. The caller must hold the lock on the data folder.
 
