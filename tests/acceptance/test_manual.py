@@ -22,5 +22,7 @@ def installation():
 def test_the_commands_of_a_page_print_what_it_shows(installation, page):
     text = (ROOT / "docs" / page).read_text()
     with machine.reader(installation) as reader:
+        # if the machine stalls, a late run would join the notification that the tutorial shows, and change its headline
+        reader.env |= {"PUNCTUAL_NOTIFY_ON": "failed"}
         reader.follow(text)
     assert reader.compared >= len(re.findall(r"^```console$", text, re.MULTILINE)) > 0
