@@ -92,6 +92,7 @@ def test_removing_a_contact_explicitly_causes_no_warning(ask, save):
     task = ask("tasks", "change", "pay", "--set", "notify.email=[]")
     assert (task["notify"]["email"], task["notify"]["webhook"]) == ([], NOTIFY["webhook"])
     assert "warnings" not in task
+    assert ask("tasks", "change", "pay", "--set", "notify.webhook=null")["notify"]["webhook"] is None
 
 
 def test_a_change_cannot_reset_notify_and_set_one_of_its_parts(punctual, save):
