@@ -21,10 +21,20 @@ DeliveryFailed and Undeliverable are separate: notifications raise them, and cli
 """
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 FieldErrors = Mapping[str, Any]
 """Messages by field, nested like the request: `{"schedule": {"at": ["…"]}}`."""
+
+
+class Fault(NamedTuple):
+    """The result of a failed check, and its remedy. Both lack their last full stop."""
+
+    text: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.remedy}"
 
 
 class PunctualError(Exception):

@@ -135,7 +135,7 @@ def connection(url: str) -> Iterator[psycopg.Connection[Any]]:
                 )
             server.configure(NO_TIMEOUTS, has_session=True)
             if problem := schema.search_path_problem(server.execute):
-                raise StartError(problem)
+                raise StartError(str(problem))
             yield server
     except psycopg.OperationalError as exc:
         if refusal := connection_limits.describe_refusal(exc):

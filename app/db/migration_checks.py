@@ -4,27 +4,16 @@ Both follow from `alembic/schemas/`, so a new migration needs no entry here.
 """
 
 from collections.abc import Collection, Iterator
-from typing import NamedTuple
 
 from app import clock
 from app.db import ownership, schema
 from app.db.ownership import Relation
-from app.db.schema import Execute, Objects
+from app.db.schema import Execute, Objects, Refusal
 
 FIRST_REVISION = "0100"
 """The revision with which a new database begins."""
 
 NAME_REMEDY = 'Give Punctual its own database, or rename these objects: see "Share a database" in docs/upgrading.md'
-
-
-class Refusal(NamedTuple):
-    """Why a database cannot be migrated or restored, and how to change that."""
-
-    text: str
-    remedy: str
-
-    def __str__(self) -> str:
-        return f"{self.text}. Nothing was changed. {self.remedy}"
 
 
 def find_refusal(execute: Execute, target: str | None = None) -> Refusal | None:

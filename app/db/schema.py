@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from punctual.text import wording
 
@@ -33,20 +33,26 @@ MAX_NAMED = 10
 """Maximum number of differences that a message names."""
 
 
-def search_path_problem(execute: Execute) -> str | None:
+class Refusal(NamedTuple):
+    """Why a database cannot be migrated or restored, and how to change that."""
+
+    text: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.text}. Nothing was changed. {self.remedy}"
+
+
+def search_path_problem(execute: Execute) -> Refusal | None:
     """Return why no tables may be created, or None. The functions of the released migrations name `public`."""
     [(current, user, may_use)] = execute(_FIND_SCHEMA)
     if current == "public":
         return None
     if current is None and may_use is False:
-        return (
-            f"the database user {user} may not use the schema public. Nothing was changed."
-            f" Let the database's owner run `GRANT USAGE, CREATE ON SCHEMA public TO {user}`"
-        )
-    return (
-        f"only the schema public is supported, but the search path selects {current or 'none'}. Nothing was changed."
-        " Set search_path to public, or give Punctual its own database"
-    )
+        remedy = f"Let the database's owner run `GRANT USAGE, CREATE ON SCHEMA public TO {user}`"
+        return Refusal(f"the database user {user} may not use the schema public", remedy)
+    text = f"only the schema public is supported, but the search path selects {current or 'none'}"
+    return Refusal(text, "Set search_path to public, or give Punctual its own database")
 
 
 def version_table(execute: Execute) -> str | None:

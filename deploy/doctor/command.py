@@ -91,25 +91,23 @@ def _servers(data: Path, config: Settings, embedded: set[str]) -> Iterator[Findi
     yield from servers.channels()
     is_running = data_folder.is_in_use(data)
     is_local = is_running or bool(embedded) or units.service_of(data) is not None
-    logs = f"the logs in {data / data_folder.LOGS}" if is_local else "the logs of the processes"
-
-    def remedy(setting: str, log: str) -> str:
-        return f"Read {data / log}." if setting in embedded else f"Start it, or correct {setting}."
-
+    logs = data / data_folder.LOGS
     if is_running:
-        yield from _running_server(data, logs)
+        yield from _running_server(data, f"the logs in {logs}")
     elif is_local:
         yield from _stopped_server(data, config)
     checks = {
-        "REDIS_URL": servers.redis_server(remedy("REDIS_URL", "redis.log")),
-        "BROKER_URL": servers.broker(remedy("BROKER_URL", "redis.log")),
-        "DATABASE_URL": servers.databases(remedy("DATABASE_URL", "postgresql.log"), logs),
+        "REDIS_URL": servers.redis_server(data / "redis.log" if "REDIS_URL" in embedded else None),
+        "BROKER_URL": servers.broker(data / "redis.log" if "BROKER_URL" in embedded else None),
+        "DATABASE_URL": servers.databases(data / "postgresql.log" if "DATABASE_URL" in embedded else None),
     }
     for name, findings in checks.items():
         if is_running or name not in embedded:
             yield from findings
     if embedded and not is_running:
         yield skipped("server", "its databases, processes and queues can be checked only while it runs")
+    if is_local and logs.exists():  # several remedies refer to them
+        yield ok("logs", f"are in {logs}")
 
 
 def _joined_machine(data: Path) -> Iterator[Finding]:

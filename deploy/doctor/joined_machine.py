@@ -20,12 +20,11 @@ def examine(data: Path, config: Configuration, *, is_running: bool) -> Iterator[
         "PostgreSQL": connection.database_problem(file, join_file.path(data)),
         "Redis": connection.redis_problem(file, join_file.path(data)),
     }
-    for subject, text in found.items():
-        if text is None:
+    for subject, fault in found.items():
+        if fault is None:
             yield ok(subject, f"{file.address} accepts the login of {file.name} over TLS")
         else:
-            cause, _, remedy = text.partition(". ")
-            yield problem(subject, cause, f"{remedy}.")
+            yield problem(subject, fault.text, f"{fault.remedy}.")
     if found["PostgreSQL"] or not is_running:
         yield skipped("queues", "the worker can be checked only while it runs and reaches its server")
         return

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import cast
 
 import psycopg
@@ -61,7 +62,12 @@ def channels() -> Iterator[Finding]:
         yield ok("channels", f"{', '.join(contacts.configured())}; `punctual notifications test` sends a message")
 
 
-def redis_server(remedy: str) -> Iterator[Finding]:
+def _outage_remedy(setting: str, log: Path | None) -> str:
+    """Return the remedy for a server that does not answer. Only an embedded server has a `log`."""
+    return f"Read {log}." if log else f"Start it, or correct {setting}."
+
+
+def redis_server(log: Path | None) -> Iterator[Finding]:
     details: dict[str, object] = {}
     try:
         with clients.connect() as client:
@@ -72,7 +78,7 @@ def redis_server(remedy: str) -> Iterator[Finding]:
         if "MISCONF" in str(exc):
             yield problem("Redis", "cannot write to its disk", "Free some space. Redis then continues by itself.")
         else:
-            yield problem("Redis", f"does not answer ({type(exc).__name__})", remedy)
+            yield problem("Redis", f"does not answer ({type(exc).__name__})", _outage_remedy("REDIS_URL", log))
         return
     number, policy = str(details.get("redis_version", "")), details.get("maxmemory_policy", "noeviction")
     if number and tuple(map(int, number.split(".")[:2])) < OLDEST_REDIS:
@@ -83,24 +89,24 @@ def redis_server(remedy: str) -> Iterator[Finding]:
         yield ok("Redis", f"version {number}" if number else "answers")
 
 
-def broker(remedy: str) -> Iterator[Finding]:
+def broker(log: Path | None) -> Iterator[Finding]:
     try:
         celery_app.ping()
     except errors.Unavailable:
-        yield problem("broker", "does not answer", remedy)
+        yield problem("broker", "does not answer", _outage_remedy("BROKER_URL", log))
     else:
         yield ok("broker", "answers")
 
 
-def databases(remedy: str, logs: str) -> Iterator[Finding]:
+def databases(log: Path | None = None) -> Iterator[Finding]:
     """Check the database, or each shard with its own processes."""
     if shards.count() == 1:
-        yield from database(remedy, logs)
+        yield from database(log)
         return
     are_usable = True
     for shard in range(shards.count()):
         with shards.on(shard):
-            findings = list(database(remedy.replace("DATABASE_URL", shards.setting_of(shard)), logs))
+            findings = list(database(log))
         for finding in findings:
             are_usable &= finding.subject != "PostgreSQL" or finding.level == Level.OK
             yield replace(finding, text=f"shard {shard}: {finding.text}")
@@ -126,7 +132,7 @@ def _between_shards() -> Iterator[Finding]:
         yield ok("shards", "all references between them are intact")
 
 
-def database(remedy: str, logs: str) -> Iterator[Finding]:
+def database(log: Path | None = None) -> Iterator[Finding]:
     """Check PostgreSQL, and then everything that it knows about the processes."""
     try:
         with db.transaction() as session:
@@ -141,7 +147,7 @@ def database(remedy: str, logs: str) -> Iterator[Finding]:
                 # all at once, because a transaction must not wait for the reader of the output
                 yield from [
                     *_clock(session, now),
-                    *diagnose(session, now, logs),
+                    *diagnose(session, now),
                     *_waits(session),
                     *_deliveries(session, now),
                 ]
@@ -156,14 +162,14 @@ def database(remedy: str, logs: str) -> Iterator[Finding]:
         elif refusal := engine.find_refusal(shards.current()):
             yield problem("PostgreSQL", refusal, connection_limits.REMEDY)
         else:
+            remedy = _outage_remedy(shards.setting_of(shards.current()), log)
             yield problem("PostgreSQL", "does not answer, so processes and queues were not checked", remedy)
 
 
 def _schema_finding(execute: schema.Execute, mismatch: str) -> Finding:
     """Advise a migration only if it can succeed."""
-    if message := schema.search_path_problem(execute):
-        cause, _, remedy = message.partition(". Nothing was changed. ")
-        return problem("PostgreSQL", cause, f"{remedy}.")
+    if refusal := schema.search_path_problem(execute):
+        return problem("PostgreSQL", refusal.text, f"{refusal.remedy}.")
     if refusal := migration_checks.find_refusal(execute):
         what = f"the schema does not fit this release, and cannot be migrated: {refusal.text}"
         return problem("PostgreSQL", what, f"{refusal.remedy}.")
@@ -187,12 +193,12 @@ def _clock(session: Session, now: datetime) -> Iterator[Finding]:
         yield warning("clock", what, "If the time is right, wait, or confirm it with POST /cluster/confirm-clock.")
 
 
-def diagnose(session: Session, now: datetime, logs: str) -> Iterator[Finding]:
+def diagnose(session: Session, now: datetime) -> Iterator[Finding]:
     """Yield the problems of one shard, and the obstacles of its tasks."""
     with sessions.alone():  # each shard is checked by itself, also while another one is down
         cluster = queries.cluster(session, now)
         found = diagnosis.find(session, cluster)
-    findings = [_finding(each, logs) for each in found]
+    findings = [_finding(each) for each in found]
     subjects = {finding.subject for finding in findings}
     if "beats" not in subjects:
         yield ok("beats", f"{sum(nodes.is_present(beat, now) for beat in cluster.beats)} running")
@@ -201,13 +207,12 @@ def diagnose(session: Session, now: datetime, logs: str) -> Iterator[Finding]:
     yield from findings
 
 
-def _finding(found: Problem, logs: str) -> Finding:
-    message = found.message
+def _finding(found: Problem) -> Finding:
+    message, remedy = found.message, found.remedy
     if found.tasks:
         names = ", ".join(repr(task.name) for task in found.tasks.examples)
         more = ", …" if found.tasks.count > len(found.tasks.examples) else ""
         message += f" {wording.count(found.tasks.count, 'task')} cannot run: {names}{more}"
-    remedy = found.remedy.replace("the logs.", f"{logs}.")
     if found.kind in FAILING_KINDS:
         return problem(FAILING_KINDS[found.kind], message, remedy)
     if found.kind == Kind.DISK_NEARLY_FULL:

@@ -32,7 +32,7 @@ def join(file: JoinFile, data: Path, *, yes: bool = False) -> None:
         authority.flush()
         path = Path(authority.name)
         if problem := connection.database_problem(file, path) or connection.redis_problem(file, path):
-            raise StartError(problem)
+            raise StartError(str(problem))
         is_connected = probes.has_live_worker(SecretStr(file.urls(path)["DATABASE_URL"]), file.name)
     if is_connected and not data_folder.is_in_use(data):  # otherwise it is this folder's worker
         _warn_of_namesake(file.name, yes=yes)

@@ -118,7 +118,7 @@ def _wait_for_server(data: Path, manager: notifications.Manager) -> JoinFile:
         if problem is None:
             break
         if problem != reported:
-            supervisor.print_event("waiting for the server:", problem)
+            supervisor.print_event("waiting for the server:", str(problem))
             reported = problem
         manager.report_ready()  # otherwise the boot of this machine would wait too
         time.sleep(RETRY_INTERVAL)

@@ -1,9 +1,10 @@
 """Finds broken references between shards. They arise if one shard goes back in time, by a restore or a failover."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 
+from app.errors import Fault
 from punctual.text import wording
 
 Execute = Callable[[str], Iterable[Any]]
@@ -11,34 +12,24 @@ Execute = Callable[[str], Iterable[Any]]
 MAX_NAMED = 50
 
 
-class Broken(NamedTuple):
-    """A problem and its remedy."""
-
-    text: str
-    remedy: str
-
-    def __str__(self) -> str:
-        return f"{self.text}. {self.remedy}"
-
-
-def find(execute: Execute) -> list[Broken]:
+def find(execute: Execute) -> list[Fault]:
     """Return the broken references of all shards. `execute` must run its statement in the first shard."""
     found = []
     if names := [name for [name] in execute(_DUPLICATES)]:
         text = f"Tasks in different shards have the same name: {_list(names)}"
-        found.append(Broken(text, "Rename or delete one of each by its ID"))
+        found.append(Fault(text, "Rename or delete one of each by its ID"))
     for predecessor, names in execute(_LOST_PREDECESSORS):
         text = f"The task {predecessor!a} no longer exists, so its downstream tasks never run: {_list(names)}"
-        found.append(Broken(text, "Give them another upstream task, or delete them"))
+        found.append(Fault(text, "Give them another upstream task, or delete them"))
     for names in _find_circles({row[0]: (row[1], row[2]) for row in execute(_FOLLOWERS)}):
         text = f"These tasks follow each other in a circle, so they never run: {_list(names)}"
-        found.append(Broken(text, "Give one of them another schedule"))
+        found.append(Fault(text, "Give one of them another schedule"))
     for calendar, names in execute(_LOST_CALENDARS):
         text = f"Shard 0 lacks the calendar {calendar!a}, which these tasks use: {_list(names)}"
-        found.append(Broken(text, "Create it again, or change their schedules"))
+        found.append(Fault(text, "Create it again, or change their schedules"))
     for limit, names in execute(_LOST_LIMITS):
         text = f"Shard 0 lacks the limit {limit!a}, so nothing limits these tasks: {_list(names)}"
-        found.append(Broken(text, "Create it again, or remove it from them"))
+        found.append(Fault(text, "Create it again, or remove it from them"))
     return found
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from deploy.shards.references import Broken
+from app.errors import Fault
 
 Execute = Callable[[str], Iterable[Any]]
 
@@ -45,13 +45,13 @@ def read_archive(execute: Execute) -> Archive | None:
     return None
 
 
-def find_unused_slots(execute: Execute) -> list[Broken]:
+def find_unused_slots(execute: Execute) -> list[Fault]:
     """Return the replication slots without a standby. The promotion of a standby leaves its slot behind."""
     found = []
     for name, size in execute(_UNUSED_SLOTS):
         text = f"no standby uses the replication slot {name}, which keeps {size} of log and can fill the disk"
         remedy = f"If its standby is now a shard, run SELECT pg_drop_replication_slot('{name}') there as a superuser"
-        found.append(Broken(text, remedy))
+        found.append(Fault(text, remedy))
     return found
 
 

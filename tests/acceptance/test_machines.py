@@ -197,7 +197,7 @@ def test_redis_with_another_certificate_is_refused_even_if_the_system_trusts_it(
     _, web2 = pair
     (tmp_path / "other.pem").write_text(certificates.create_authority()[0])
     monkeypatch.setenv("SSL_CERT_FILE", str(join_file.path(web2.data)))
-    assert "the certificate on port 7379" in redis_problem(web2.file, tmp_path / "other.pem")
+    assert "the certificate on port 7379" in redis_problem(web2.file, tmp_path / "other.pem").text
 
 
 def test_a_machine_refuses_a_database_whose_certificate_names_another_host(pair):

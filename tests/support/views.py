@@ -36,7 +36,7 @@ class Views:
         findings = []
         for shard in range(shards.count()):
             with shards.on(shard), db.transaction() as session:
-                findings += servers.diagnose(session, db.now(session), "the logs")
+                findings += servers.diagnose(session, db.now(session))
         return [each for each in findings if each.remedy]
 
     def terminal(self, *options):

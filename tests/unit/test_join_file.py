@@ -14,6 +14,7 @@ from cryptography import x509
 
 from app.redis import private_authority
 from app.settings import Settings, hints
+from deploy.doctor import joined_machine
 from deploy.joining import certificates, join_file, names, ports, register
 from deploy.local import data_folder
 from deploy.local.supervisor import StartError
@@ -173,3 +174,14 @@ def test_a_hint_for_a_machine_has_no_path_of_the_server(monkeypatch):
     monkeypatch.setenv(hints.INVOCATION_VARIABLE, '{"program": "sudo v/punctual", "folder": "/a b", "data": "/d"}')
     expected = "On the machine web2, run `punctual config set A=b && punctual reload`."
     assert hints.for_machine(hints.config_hint("A=b"), "web2") == expected
+
+
+def test_doctor_keeps_a_cause_of_several_sentences_apart_from_its_remedy(tmp_path, monkeypatch):
+    def refuse(*_, **__):
+        raise OSError(0, "No route. Try later")
+
+    monkeypatch.setattr(socket, "create_connection", refuse)
+    join_file.path(tmp_path).write_text(TEXT)
+    finding = next(joined_machine.examine(tmp_path, None, is_running=False))
+    assert finding.text == "cannot connect to port 7432 of server.example.com: No route. Try later"
+    assert finding.remedy.startswith("Check that the server runs")

@@ -186,7 +186,7 @@ def test_a_reserved_connection_outlasts_the_idle_timeout_and_is_opened_again(use
 
 
 def about_connections():
-    return [each for each in servers.database("Start it.", "the logs") if "connection" in each.text]
+    return [each for each in servers.database() if "connection" in each.text]
 
 
 @pytest.mark.parametrize(

@@ -63,7 +63,7 @@ def test_the_doctor_and_a_late_incident_name_an_old_snapshot_after_many_runs(
         with db.transaction() as session:
             copy_runs(session, copies)
         find_late_runs()
-        findings = [each for each in servers.database("", "") if each.subject == "snapshot"]
+        findings = [each for each in servers.database() if each.subject == "snapshot"]
         remedy = f"pg_terminate_backend({dump.info.backend_pid})"
     [incident] = client.get("/api/v1/incidents").json["items"]
     assert ("nightly dump) holds an old snapshot" in str(incident["note"])) is is_named

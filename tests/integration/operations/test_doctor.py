@@ -91,6 +91,23 @@ def test_servers_that_do_not_answer_are_named_without_their_passwords(tmp_path):
     assert subjects == ["web", "Redis", "broker", "PostgreSQL"]
 
 
+def test_the_folder_of_the_logs_is_named_whatever_the_remedies_say(database, tmp_path):
+    (tmp_path / "logs").mkdir()
+    env = {"PATH": os.defpath} | {name: os.environ[name] for name in embedded_stores.SERVERS}
+    with data_files.lock_folder(tmp_path):
+        argv = [*launcher.argv("doctor"), "--data", tmp_path]
+        result = subprocess.run(argv, env=env, capture_output=True, text=True, check=False)
+    assert "No beat is running" in result.stdout
+    assert f"ok       logs        are in {tmp_path / 'logs'}\n" in result.stdout
+
+
+def test_a_wrong_search_path_has_a_cause_and_a_remedy():
+    """The name of this schema contains the sentence between the two."""
+    finding = servers._schema_finding(lambda _: [("a. Nothing was changed. b", "jo", True)], "")
+    assert finding.text.endswith("the search path selects a. Nothing was changed. b")
+    assert finding.remedy == "Set search_path to public, or give Punctual its own database."
+
+
 def test_a_working_system_has_no_problem_and_gets_no_notification(processes, task, tmp_path):
     urls = {name: os.environ[name] for name in embedded_stores.SERVERS}
     channel = {"PUNCTUAL_CHANNEL_OPS": f"json://127.0.0.1:1/{SECRET}", "PUNCTUAL_NOTIFY_CHANNELS": "ops"}
@@ -100,7 +117,7 @@ def test_a_working_system_has_no_problem_and_gets_no_notification(processes, tas
 
 
 def test_missing_processes_are_problems(database):
-    assert troubles(servers.database("", "")) == [
+    assert troubles(servers.database()) == [
         "problem beats: No beat is running, so no task starts.",
         "problem queues: No worker is running, so runs wait.",
     ]
@@ -109,10 +126,10 @@ def test_missing_processes_are_problems(database):
 def test_a_queue_without_a_worker_is_a_problem_while_it_has_an_active_task(processes, register, client):
     task = register(queue="reports")
     find_obstacles()
-    [trouble] = troubles(servers.database("", ""))
+    [trouble] = troubles(servers.database())
     assert trouble == f"problem queues: Queue reports has no worker. 1 task cannot run: {task['name']!r}"
     client.post(f"/api/v1/tasks/{task['id']}/pause")
-    assert troubles(servers.database("", "")) == []
+    assert troubles(servers.database()) == []
 
 
 def test_a_wrong_clock_and_a_jump_are_found(processes, monkeypatch):
@@ -120,7 +137,7 @@ def test_a_wrong_clock_and_a_jump_are_found(processes, monkeypatch):
         session.execute(ClockReading.__table__.delete())
         session.add(ClockReading(id=1, seen_at=NOW, held_for=timedelta(hours=5)))
     monkeypatch.setattr(clock, "now", lambda: datetime.now(UTC) + timedelta(hours=1))
-    different, jumped = troubles(servers.database("", ""))
+    different, jumped = troubles(servers.database())
     assert different.startswith("problem clock: PostgreSQL's clock and this machine's differ")
     assert jumped.endswith("for another 5 hours")
 
@@ -164,5 +181,5 @@ def test_a_missing_built_in_target_is_not_blamed_on_the_task_modules(processes, 
         digest = offers.store(session, offers.Offer().to_json())
     change_nodes("worker", details=Node.details.concat({"offer": digest}))
     find_obstacles()
-    [finding] = [each for each in servers.database("", "") if each.subject == "targets"]
+    [finding] = [each for each in servers.database() if each.subject == "targets"]
     assert advice in finding.remedy

@@ -18,7 +18,7 @@ def served(two):
 
 
 def troubles():
-    findings = servers.databases("Correct DATABASE_URL.", "the logs")
+    findings = servers.databases()
     return [(each.text, each.remedy) for each in findings if each.remedy]
 
 
@@ -30,7 +30,7 @@ def test_a_shard_that_is_down_is_named_with_its_setting(served):
     with served.stopped(1):
         [(text, remedy)] = troubles()
     assert text.startswith("shard 1: does not answer")
-    assert remedy == "Correct URL 1 of PUNCTUAL_SHARD_URLS."
+    assert remedy == "Start it, or correct URL 1 of PUNCTUAL_SHARD_URLS."
 
 
 def test_swapped_urls_are_not_taken_for_an_outage(served):

@@ -81,7 +81,7 @@ def test_tasks_of_other_shards_follow_a_restored_calendar(two, client, go_back, 
 def reported(two):
     """Return the broken references, which `shards status` and `doctor` must both name."""
     by_status = [line for line in status.read(two.addresses)[1] if " has no " not in line]
-    findings = servers.databases("", "")
+    findings = servers.databases()
     by_doctor = [f"{each.text}. {each.remedy[:-1]}" for each in findings if each.subject == "shards" and each.remedy]
     assert by_status == by_doctor
     return [line.partition(". ")[0] for line in by_status]

@@ -142,7 +142,7 @@ def _lose_worker(meter, system):
         with meter.case(f"GET {address} without a worker"):
             assert system.client.get(address).status_code == 200
     with meter.case("doctor without a worker"):
-        list(servers.databases("", ""))
+        list(servers.databases())
     system.worker.durations.clear()
     system.worker.broken_modules = {"reports": "ImportError: no module"}
     system.worker.is_silent = False
@@ -201,7 +201,7 @@ def check_installation(meter, system):
             found = task_check.compare(given, offer | {"targets": changed}, [os.getpid()])
         assert bool(found.new) == (name == "a removed target"), found
     with meter.case("doctor"):
-        list(servers.databases("", ""))
+        list(servers.databases())
 
 
 def follow_across_shards(system, url):
