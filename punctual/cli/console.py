@@ -12,7 +12,7 @@ import click
 from punctual.cli import meanings, output, param_types, repetitions, times
 from punctual.cli.commands import completion
 from punctual.cli.connection import Api
-from punctual.cli.errors import clean_json, for_command_line
+from punctual.cli.errors import clean, clean_json
 from punctual.cli.terminal import cells, screen, task_views
 from punctual.errors import Misconfigured
 from punctual.text import blanks
@@ -132,7 +132,7 @@ class Console:
 
     def say(self, text: str) -> None:
         """Print a message for people on standard error."""
-        click.echo(for_command_line(text), err=True)
+        click.echo(clean(text), err=True)
 
 
 AFTER_DASHES = "punctual.after_dashes"

@@ -24,11 +24,6 @@ def describe(exc: PunctualError) -> str:
     return str(exc)
 
 
-def for_command_line(message: str) -> str:
-    """Return a clean message of the server that names commands instead of calls of the API."""
-    return clean(message).replace("GET /targets lists", "`punctual targets` lists")
-
-
 def clean_json(text: str) -> str:
     """Escape the control characters that JSON allows but a terminal would interpret. The value stays the same."""
     return re.sub(r"[\x7f-\x9f\u202a-\u202e\u2066-\u2069]", lambda found: f"\\u{ord(found[0]):04x}", text)

@@ -55,8 +55,6 @@ NOTHING = "\N{EN DASH}"
 ICONS = Path(flask_bootstrap.__file__).parent / "static" / "bootstrap5" / "icons" / "bootstrap-icons.svg"
 _ID = re.compile(r"\w[\w.:-]{2,}\w")
 """A word that is an ID or a time if it has a digit. Statuses and exit codes are shorter."""
-API_REFERENCE = re.compile(r" GET /\w+ lists [\w ]+\.")
-"""A sentence that helps only programs, because a form offers the choices itself."""
 SHORT = 10
 """Durations below this many seconds show one decimal."""
 
@@ -200,8 +198,8 @@ def error_line(error: Mapping[str, Any]) -> str:
 
 
 def advice(message: str) -> Markup:
-    """Return a message of Punctual for a page: with commands as code, and without references to the API."""
-    parts = re.split(r"`([^`\n]+)`", API_REFERENCE.sub("", str(message)))
+    """Return a message of Punctual for a page, with commands as code."""
+    parts = re.split(r"`([^`\n]+)`", str(message))
     html = Markup()
     for position, part in enumerate(parts):
         html += Markup("<code>{}</code>").format(part) if position % 2 else part

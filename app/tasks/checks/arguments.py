@@ -33,7 +33,7 @@ def unknown_target_advice() -> str:
     modules = ",".join([*settings.load().PUNCTUAL_TASK_MODULES, "MODULE"])
     hint = settings.config_hint(shlex.quote(f"PUNCTUAL_TASK_MODULES={modules}"))
     return (
-        "GET /targets lists the available targets. A task of another Celery app must be named in"
+        "`punctual targets` or GET /targets lists the available targets. A task of another Celery app must be named in"
         f" PUNCTUAL_EXTERNAL_TARGETS. Your own functions need PUNCTUAL_TASK_MODULES. {hint}"
     )
 
@@ -161,7 +161,8 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
             problem = _with_machines(problem, parameters_by_target, call, finder, of_machines())
         problem = {**problem, **message_options.find_errors(call)}
         if call["limit"] in unknown_limits:
-            problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
+            advice = "`punctual limits list` or GET /limits lists the limits."
+            problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. {advice}"]}
         problem = {**problem, **upgrade_errors[call["features"]]}
         if unknown_channels := channel_errors(call["channels"], channels):
             problem = {**problem, "notify": {"channels": unknown_channels}}

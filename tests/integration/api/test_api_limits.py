@@ -51,7 +51,7 @@ def test_a_task_with_an_unknown_limit_is_rejected(client, register):
     many = client.post("/api/v1/tasks/bulk", json={"items": [body | {"limit": None}, body]})
     assert (many.status_code, many.json["errors"]) == (
         422,
-        {"items": {"1": {"limit": ["Unknown limit 'none'. GET /limits lists the existing limits."]}}},
+        {"items": {"1": {"limit": ["Unknown limit 'none'. `punctual limits list` or GET /limits lists the limits."]}}},
     )
     put(client, {"concurrency": 1, "per_second": None})
     assert register(limit="crm")["limit"] == "crm"

@@ -116,7 +116,12 @@ def test_the_id_of_a_run_selects_that_run_even_if_its_task_has_the_same_id(punct
 
 
 def test_an_unknown_target_points_to_the_command_that_lists_them(punctual):
-    assert "`punctual targets` lists" in punctual("tasks", "create", "--target", "no.such", "--now", code=1).stderr
+    assert "`punctual targets` or" in punctual("tasks", "create", "--target", "no.such", "--now", code=1).stderr
+
+
+def test_an_unknown_limit_points_to_the_command_that_lists_them(punctual):
+    refused = punctual("tasks", "create", "--target", "debug.echo", "--now", "--limit", "crm", code=1)
+    assert "`punctual limits list` or" in refused.stderr
 
 
 def test_a_taken_name_is_reported_once(punctual, create):
