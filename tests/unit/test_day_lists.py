@@ -214,7 +214,7 @@ def test_a_season_that_began_last_year_is_closed_to_its_end():
 @pytest.mark.parametrize("text", ["Dec 24-31", "December 24, 25, 2027", "February 27-30, 2027"])
 def test_a_second_day_is_not_read_as_a_year(text):
     with pytest.raises(errors.Invalid, match="Line 1"):
-        read(text)
+        read(f"{text}\n")
 
 
 @pytest.mark.parametrize(

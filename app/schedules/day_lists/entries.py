@@ -21,9 +21,11 @@ class Entry(NamedTuple):
     comment: str = ""
     ends_before: bool = False
     """Whether a range ends at the midnight before its last date, as in the exports of Outlook."""
+    is_only_line: bool = False
 
     def refusal(self, reason: object) -> errors.Invalid:
-        return errors.Invalid(f"Line {self.line} {quoted(f'{self.text} {self.label}')}: {reason}.")
+        place = "" if self.is_only_line else f"Line {self.line} "
+        return errors.Invalid(f"{place}{quoted(f'{self.text} {self.label}')}: {reason}.")
 
 
 def split_comment(line: str) -> tuple[str, str]:

@@ -84,7 +84,7 @@ def _entries(texts: Sequence[str]) -> Iterator[Entry]:
             dates = written_dates.find(text)
             if dates and numbering.end() <= dates[0].start and not _SHORT_START.search(text[: dates[0].start]):
                 count, text = int(numbering[1]), text[numbering.end() :]
-        yield Entry(number, text, comment=comment)
+        yield Entry(number, text, comment=comment, is_only_line=len(texts) == 1)
 
 
 def _without_titles(entries: Iterator[Entry], *, is_table: bool) -> dict[Entry, list[Written]]:

@@ -102,7 +102,8 @@ class Written(NamedTuple):
             return int(month) if month.isdigit() else MONTHS.get(month.lower(), 0), int(self.parts["day"] or 0)
         first, second = int(self.parts["first"] or 0), int(self.parts["second"] or 0)
         if order is None and first != second:
-            raise ValueError("day and month could be either way round. Choose their order, or write 2027-12-24")
+            advice = "Choose their order (--date-order in a command), or write 2027-12-24"
+            raise ValueError(f"day and month could be either way round. {advice}")
         return (first, second) if order == "month-first" else (second, first)
 
 

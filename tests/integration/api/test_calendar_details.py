@@ -186,6 +186,12 @@ def test_an_edit_and_its_dry_run_name_the_affected_tasks(client, punctual, regis
     assert "07:00 is added" in punctual("calendars", "set", "office", "--reset", "2027-01-29").stderr
 
 
+def test_the_command_line_shows_the_refusal_of_a_day_as_the_server_words_it(client, punctual):
+    [message] = client.post("/api/v1/schedules/days", json={"text": "01/02/2090"}).json["errors"]["text"]
+    assert ("--date-order" in message, "Line" in message) == (True, False)
+    assert f"--closed: {message}" in punctual("calendars", "set", "office", "--closed", "01/02/2090", code=2).stderr
+
+
 def test_the_command_line_loads_days_and_names_mistakes(ask, punctual, tmp_path):
     file = tmp_path / "days.csv"
     file.write_bytes("Datum;Grund\r\n24.12.2027;Büro zu\r\n".encode("cp1252"))
