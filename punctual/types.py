@@ -60,6 +60,7 @@ class Task(TypedDict):
     state: TaskState
     note: str | None
     disabled_reason: NotRequired[str | None]
+    is_also_paused: NotRequired[bool]
     resumes_at: str | None
     skips: list[dict[str, str]]
     next_run_at: str | None

@@ -290,6 +290,7 @@ class TaskSchema(SizedSchema):
             meanings.KEY: meanings.DISABLED_REASON,
         },
     )
+    is_also_paused = fields.Boolean(dump_only=True, metadata={"description": "Both disabled and paused."})
     resumes_at = Time(
         dump_only=True, allow_none=True, metadata={"description": "When the paused task resumes automatically."}
     )

@@ -26,7 +26,6 @@ from app.tasks.calendars import calendars
 from app.tasks.history import versions
 from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
-from app.tasks.pauses import stops
 from punctual.errors import error_lines
 
 Line = dict[str, Any]
@@ -173,11 +172,10 @@ def _state(task: Task, now: datetime) -> Line:
         origin["next_run_at"] = format_time(slot)
     if task.state == TaskState.PAUSED:
         state["note"] = task.note and task.note[:MAX_NOTE]
-        origin |= {name: getattr(task, name) for name in ("maintenance", "auto_pause_reason") if getattr(task, name)}
-        if task.disabled_reason:
-            origin["disabled_reason"] = task.disabled_reason
-        if task.has_pause and task.note in stops.NOTES.values():  # an import would take the note for a reason
-            origin["has_pause"] = True
+        origin["has_pause"] = task.has_pause
+        for name in ("maintenance", "auto_pause_reason", "disabled_reason"):
+            if value := getattr(task, name):
+                origin[name] = value
     if task.skips or task.resumes_at:
         dumped = versions.SCHEMA.dump(task)
         state |= {name: dumped[name] for name in ("resumes_at", "skips") if dumped[name]}

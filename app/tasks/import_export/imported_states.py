@@ -23,7 +23,6 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
 from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
-from app.tasks.pauses import stops
 from punctual import schedule_types
 from punctual.errors import by_field, error_lines
 
@@ -36,7 +35,14 @@ ENDED_WARNING = "It has no slot left, so it is imported as completed."
 OVERDUE_WARNING = "Its time has passed, so it runs at once, even if it has run in the old system since the export."
 OUTCOMES_WARNING = "The outcomes of its upstream task are left out, because only an administrator can import them."
 
-_REASONS_BY_NOTE = {note: reason for reason, note in stops.NOTES.items()}
+_REASONS_BY_NOTE = {
+    "Disabled in the app.": DisabledReason.APP,
+    "Its entry in the app cannot be followed.": DisabledReason.REJECTED,
+    "The app's own scheduler has taken over again.": DisabledReason.RELEASED,
+    "disabled in the imported schedule": DisabledReason.IMPORT,
+    "Its task file has state: paused.": DisabledReason.APPLY,
+}
+"""The notes in old exports. They stay as they are if today's notes are reworded."""
 
 
 class Created(NamedTuple):
@@ -226,7 +232,7 @@ def _pause(session: Session, now: datetime, items: Mapping[UUID, Fields]) -> Non
 
 
 def _with_stops(item: Fields) -> Fields:
-    """Return the origin of a paused task. In an export, the note shows that a task is only disabled."""
+    """Return the origin of a paused task. Without `has_pause`, as in old exports, its note shows if it is disabled."""
     origin: Fields = item.get("origin", {})
     reason = _REASONS_BY_NOTE.get(item.get("note", ""))
     if reason is None or "has_pause" in origin or "maintenance" in origin or item.get("resumes_at"):

@@ -18,7 +18,7 @@ MAIN_ARGUMENTS = {"http.request": ("method", "url"), "shell.run": ("argv",)}
 
 SUMMARIZED = (
     *("id", "name", "description", "labels", "target", "args", "kwargs", "schedule", "state", "note", "resumes_at"),
-    *("skips", "next_run_at", "last_run_at", "health", "target_available", "disabled_reason"),
+    *("skips", "next_run_at", "last_run_at", "health", "target_available", "disabled_reason", "is_also_paused"),
 )
 """Fields that `show` prints in its own words. It prints the others as they are."""
 

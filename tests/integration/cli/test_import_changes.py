@@ -8,6 +8,8 @@ from redbeat import RedBeatSchedulerEntry
 from redbeat.schedulers import get_redis
 from support.stores import GIVEN
 
+from app.tasks.pauses import stops
+
 PRUNE = ("--owner", "shop", "--prune")
 
 
@@ -48,6 +50,17 @@ def test_a_disabled_entry_pauses_its_task_until_it_is_enabled_again(import_dump,
     assert states() == {"x a": "paused", "x b": "paused"}
     import_dump("--prefix", "x ", a={}, b={})
     assert states() == {"x a": "active", "x b": "paused"}
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_an_import_knows_which_tasks_keep_a_pause_whatever_their_notes_say(import_dump, punctual, monkeypatch, options):
+    import_dump(a={}, b={})
+    punctual("tasks", "pause", "b", "--note", "Switched off.")
+    monkeypatch.setitem(stops.NOTES, "import", "Switched off.")
+    import_dump(a={"enabled": False}, b={"enabled": False})
+    messages = import_dump(*options, a={}, b={}).replace("would be ", "")
+    assert "'a' resumed" in messages
+    assert "'b' enabled, but keeps its pause" in messages
 
 
 def test_a_disabled_entry_leaves_the_task_of_another_owner_alone(import_dump, states):

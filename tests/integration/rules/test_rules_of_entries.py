@@ -7,6 +7,8 @@ import pytest
 from support.app_entries import API, HOURLY, OWNED, SOURCE, entry, sync
 from support.callers import signed_in
 
+from app.tasks.pauses import stops
+
 IMPORT_NOTE = "disabled in the imported schedule"
 IMPORTED = {"overlap": "allow", "labels": {"owner": "shop"}}
 MONTHLY = {"type": "cron", "expression": "0 6 L * *"}
@@ -87,7 +89,8 @@ def test_an_imported_task_is_enabled_only_by_a_resume_that_names_it(system):
 
 
 @pytest.mark.parametrize("body", [{"disable": True}, {"note": IMPORT_NOTE}], ids=["present", "command line of 0.9.0"])
-def test_disabling_keeps_a_pause_and_takes_no_note(system, body):
+def test_disabling_keeps_a_pause_and_takes_no_note(system, body, monkeypatch):
+    monkeypatch.setitem(stops.NOTES, "import", "In the words of another release.")
     task = system.create(name="first", schedule=HOURLY)
     act(system, "first", "pause", note="repair")
     act(system, "first", "pause", **body)
@@ -110,7 +113,9 @@ def test_no_note_turns_a_pause_into_more_than_a_pause_even_in_an_export(make_sys
         assert system.post("/tasks/bulk/resume", state="paused")["tasks"] == 2
 
 
-def test_an_export_carries_both_facts(make_system):
+@pytest.mark.parametrize("note", ["Disabled in the app.", "In the words of another release."])
+def test_an_export_carries_both_facts(make_system, monkeypatch, note):
+    monkeypatch.setitem(stops.NOTES, "app", note)
     with make_system() as system:
         sync(system.client, entry("disabled"), entry("both"))
         sync(system.client, entry("disabled", None), entry("both", None))
@@ -118,7 +123,7 @@ def test_an_export_carries_both_facts(make_system):
         lines = system.client.get(f"{API}/tasks/export?complete=1").text.splitlines()
     with make_system() as system:
         system.post("/tasks/import", items=[json.loads(line) for line in lines])
-        assert stop_of(system, "disabled") == ("paused", "Disabled in the app.", "app")
+        assert stop_of(system, "disabled") == ("paused", note, "app")
         assert stop_of(system, "both") == ("paused", "by hand", "app")
 
         sync(system.client, entry("disabled"), entry("both"))

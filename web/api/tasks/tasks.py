@@ -8,13 +8,11 @@ from uuid import UUID
 import flask
 
 from app import db, models, queries, schemas
-from app.enums import DisabledReason
 from app.forecast import dry_run
 from app.tasks import extra_runs, lifecycle, sent_back, skips
 from app.tasks import upcoming as task_upcoming
 from app.tasks.checks import losses, near_misses
 from app.tasks.import_export import definitions
-from app.tasks.pauses import stops
 from web.access import auth
 from web.blueprint import ETAG, LOCATION, Blueprint
 from web.incoming import lists
@@ -204,7 +202,7 @@ def delete(query: Fields, task_id: UUID) -> None:
 def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
     """Pause a task until it is resumed, or until a time."""
     note, keep_note = fields.get("note"), "note" not in fields
-    is_of_import = fields == {"note": stops.NOTES[DisabledReason.IMPORT]}  # the command line of 0.9.0 disables so
+    is_of_import = fields == {"note": "disabled in the imported schedule"}  # the command line of 0.9.0 disables so
     with auth.transaction() as session:
         task = lifecycle.pause(
             session,
