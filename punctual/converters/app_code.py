@@ -122,7 +122,7 @@ def _choose_sender(conversion: Conversion, draft: Draft, app: Celery, sent_by: s
     else:
         raise Unconvertible(
             f"its calls would skip {listed}. Call punctual.celery.connect(app), so that the app can send them,"
-            " or accept this with --sent-by punctual"
+            " or accept this in an import with --sent-by punctual"
         )
     schedule = fields["schedule"]
     if MONITORS in code and (schedule["type"] == "rrule" or "#" in schedule.get("expression", "")):

@@ -7,6 +7,9 @@ import sys
 import pytest
 from support.stores import ROOT
 
+from app import db
+from app.models import Target
+
 APP = """
 import celery, punctual.celery
 from celery import signals
@@ -63,8 +66,18 @@ def test_a_connected_app_sends_the_calls_that_pass_through_its_code(import_app):
 def test_an_app_that_cannot_send_is_imported_only_on_request(import_app):
     messages, tasks = import_app(OVERRIDE, code=1)
     assert ("its calls would skip Base.apply_async" in messages, tasks) == (True, {})
+    assert "--sent-by punctual" in messages
     messages, tasks = import_app(OVERRIDE, options=["--sent-by", "punctual"])
     assert ("its calls skip Base.apply_async" in messages, tasks["sync"]["sent_by"]) == (True, "punctual")
+
+
+def test_the_implicit_cleanup_is_left_out_although_another_target_has_a_similar_name(import_app):
+    with db.transaction() as session:
+        details = {"queue": "default", "signature": "()", "documentation": "", "last_seen_at": db.now(session)}
+        session.add_all(Target(name=name, **details) for name in ("shop.sync", "jobs.backend_cleanup"))
+    queue = 'app.conf.task_default_queue = "jobs"'
+    messages, tasks = import_app('app.conf.result_backend = "file:///nowhere"', queue, targets="")
+    assert ("it deletes old results and is left out" in messages, list(tasks)) == (True, ["sync"])
 
 
 def test_the_implicit_cleanup_of_results_is_imported_if_its_queue_is_known(import_app):
