@@ -1,6 +1,5 @@
 """The output and the progress of runs."""
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -184,8 +183,8 @@ def _request(session: Session, run: Run, start: int) -> Piece:
     if "status" in result:
         size = result["headers"].get("content-length") or len(result["body"].encode())
         outcome = f"{result['status']}, {size} bytes"
-    elif match := re.search(r" answered (\d{3})", (run.error or {}).get("message", "")):
-        outcome = match[1]
+    elif response := (run.error or {}).get("response"):
+        outcome = response["status"]
     return Piece(start, finished_at, REQUEST, f"{_call(session, run)}{outcome}{duration}\n")
 
 

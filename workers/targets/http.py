@@ -52,10 +52,6 @@ TEXT_CODECS = re.compile(
 class UnexpectedStatus(RuntimeError):
     """The response has an unexpected status."""
 
-    def __init__(self, message: str, response: dict[str, Any] | None = None) -> None:
-        super().__init__(message)
-        self.punctual_details = {"response": response}
-
 
 def _with_cause(error: Exception, cause: str | None) -> Exception:
     """Add the cause to the details that are stored with an error, see `app.monitoring.causes`."""
@@ -131,9 +127,10 @@ class Call:
         moved = f" to {location}, which is not followed" if location else ""
         start = secrets.mask(result["body"], 500)  # before the cut, which could leave half of a secret
         message = f"{self} answered {response.status}{moved}: {start}".removesuffix(": ")
-        if (pause := retry_after.seconds(response)) is not None:
-            return ReceiverBusy(message, after=pause)
-        return UnexpectedStatus(message, result | {"body": result["body"][:MAX_ERROR_BODY]})
+        pause = retry_after.seconds(response)
+        error = UnexpectedStatus(message) if pause is None else ReceiverBusy(message, after=pause)
+        vars(error)["punctual_details"] = {"response": result | {"body": result["body"][:MAX_ERROR_BODY]}}
+        return error
 
 
 @celery_app.task(name="http.request", bind=True, batchable=False, prepared_call=Call)  # type: ignore[untyped-decorator]

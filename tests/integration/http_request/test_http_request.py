@@ -17,6 +17,8 @@ from support.timing import own_time
 
 from app.outgoing import compression, exchange, handle, route
 from app.outgoing.exchange import RequestFailed
+from punctual.exceptions import ReceiverBusy
+from workers.attempt import outcomes
 from workers.targets import http
 from workers.targets.http import UnexpectedStatus
 
@@ -38,6 +40,13 @@ def test_an_unexpected_status_fails_the_run(allowed, server, url):
     with pytest.raises(UnexpectedStatus, match="answered 503: later"):
         call(f"{url}/busy")
     assert call(f"{url}/busy", expect=[503])["status"] == 503
+
+
+def test_the_error_of_a_busy_receiver_stores_the_response(allowed, server, url):
+    server.answers["/busy"] = b"HTTP/1.0 429 Busy\r\nRetry-After: 5\r\n\r\nlater"
+    with pytest.raises(ReceiverBusy) as caught:
+        call(f"{url}/busy")
+    assert outcomes.describe(caught.value)["response"]["status"] == 429
 
 
 def test_a_redirect_is_not_followed_and_the_error_says_so(allowed, server, url):

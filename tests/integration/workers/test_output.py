@@ -370,6 +370,15 @@ def call(client, register):
     return change
 
 
+def test_the_output_of_a_failed_request_has_the_status_whatever_its_message_says(client, register):
+    task = register(target="http.request", kwargs={"url": "https://example.com/"})
+    error = {"type": "UnexpectedStatus", "message": "The status is 503.", "response": {"status": 503}}
+    slot = db.ping()
+    run = past_run(slot, target="http.request", task_id=UUID(task["id"]), fired_at=slot)
+    add([run | {"state": "failed", "reason": "error", "error": error}])
+    assert client.get(f"/api/v1/runs/{run['id']}/output").text == "GET https://example.com/: 503\n"
+
+
 def test_a_run_shows_the_url_that_it_called_after_its_task_has_changed(call):
     assert call() == "POST https://example.com/old: 200, 4 bytes\n"
     assert call(description="paused for a while") == call()
