@@ -54,10 +54,10 @@ MESSAGE = """\
 Restored {file}. Before you start Punctual:
 - Slots after the backup are fired according to each task's catch-up policy, even if they were executed already.
 - Tasks that were deleted, paused or skipped after the backup are active again.
-- API keys that were revoked later are valid again, and keys that were created later are gone.
-- The audit log ends there.
+{keys}- The audit log ends there.
 - If processes have their own database users, grant their rights again: deploy/permissions/postgresql.sql.
 """
+KEYS_LINE = "- API keys that were revoked later are valid again, and keys that were created later are gone.\n"
 
 NOT_MIGRATED = (
     "punctual: the backup is restored but not migrated. Run `alembic upgrade head`."
@@ -229,7 +229,7 @@ def _restore_file(file: Path, data: Path, *, force: bool, hold: bool | None = Fa
             keeps_machines = is_embedded and (data / data_folder.MACHINES).exists()
             restore(addresses.urls[0], file, force=force, keeps_machines=keeps_machines)
             settled = _settle_overdue(addresses.urls[0], hold=hold)
-            return MESSAGE.format(file=file) + _describe_gaps(addresses.urls[0], dump, data) + settled
+            return MESSAGE.format(file=file, keys=KEYS_LINE) + _describe_gaps(addresses.urls[0], dump, data) + settled
     # only a new server gets further databases, because its next start would split it into them
     with backup.databases(data, at_least=saved.shards if is_empty else 1) as addresses:
         count = max(present.shards, addresses.count)
@@ -240,10 +240,9 @@ def _restore_file(file: Path, data: Path, *, force: bool, hold: bool | None = Fa
             )
         warnings = restore_shard(addresses, saved, file, force=force)
         settled = _settle_overdue(addresses.urls[saved.number], hold=hold)
-    lines = MESSAGE.format(file=f"shard {saved.number} from {file}").splitlines()
-    if saved.number != shards.FIRST:
-        lines = [line for line in lines if "API keys" not in line]
-    return "".join(f"{line}\n" for line in (*lines, *(f"- {warning}." for warning in warnings))) + settled
+    keys = KEYS_LINE if saved.number == shards.FIRST else ""
+    message = MESSAGE.format(file=f"shard {saved.number} from {file}", keys=keys)
+    return message + "".join(f"- {warning}.\n" for warning in warnings) + settled
 
 
 def _describe_gaps(url: str, dump: dumps.Dump, data: Path) -> str:

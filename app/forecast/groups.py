@@ -108,7 +108,7 @@ class Group(NamedTuple):
     def description(self) -> str:
         """Return the schedule in words."""
         schedule = _parse_schedule(self.schedule)
-        words = "Once" if isinstance(schedule, schedules.Once) else schedules.describe(schedule, names_utc=True)
+        words = "Once" if isinstance(schedule, schedules.Once) else schedules.describe(schedule, reader_zone=None)
         return words if self.delay is None else f"{words}, after another task"
 
 

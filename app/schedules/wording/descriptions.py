@@ -31,8 +31,8 @@ _LONGEST_MONTH = 31
 _ORDINALS = {1: "first", 2: "second", 3: "third", 4: "fourth", 5: "fifth", CronSim.LAST: "last"}
 
 
-def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:  # noqa: PLR0911 - one for each type
-    """Return a description such as `Every weekday at 09:00, Europe/Paris time`."""
+def describe(schedule: definitions.Schedule, *, reader_zone: str | None = "UTC") -> str:  # noqa: PLR0911 - by type
+    """Return a description such as `Every weekday at 09:00, Europe/Paris time`. It omits the reader's zone."""
     match schedule:
         case definitions.Now():
             return "Once, immediately"
@@ -48,10 +48,10 @@ def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:
             first, *others = map(_describe_cron, schedule.expressions)
             text = first + "".join(f"; also {other[0].lower()}{other[1:]}" for other in others)
             text = _describe_working_day(schedule) or text + _calendar_suffix(schedule)
-            return text + _zone_suffix(schedule.timezone, names_utc=names_utc)
+            return text + _zone_suffix(schedule.timezone, reader_zone)
         case definitions.Rrule():
             text = _describe_rule(schedule)
-            return text + _calendar_suffix(schedule) + _zone_suffix(schedule.timezone, names_utc=names_utc)
+            return text + _calendar_suffix(schedule) + _zone_suffix(schedule.timezone, reader_zone)
 
 
 def format_minute(instant: datetime) -> str:
@@ -78,8 +78,8 @@ def _describe_working_day(schedule: definitions.Cron) -> str:
     minute, hour, day, month, weekday = cron.normalize(schedule.expression).split()
     if day.upper() not in {"*", "1", "L"} or weekday != "*":
         return ""
-    text = _describe_cron(f"{minute} {hour} 1 {month} *")
-    return text.replace("1st day", f"{ordinal(schedule.working_day)} working day") + f" in {schedule.calendar}"
+    text = _describe_cron(f"{minute} {hour} 1 {month} *", f"the {ordinal(schedule.working_day)} working day")
+    return f"{text} in {schedule.calendar}"
 
 
 def _calendar_suffix(schedule: definitions.Cron | definitions.Rrule) -> str:
@@ -92,10 +92,10 @@ def _calendar_suffix(schedule: definitions.Cron | definitions.Rrule) -> str:
     return f", or on the {schedule.on_closed} working day of {schedule.calendar}"
 
 
-def _zone_suffix(timezone: str, *, names_utc: bool) -> str:
-    if timezone == "UTC":
-        return ", UTC" if names_utc else ""
-    return f", {timezone} time"
+def _zone_suffix(timezone: str, reader_zone: str | None) -> str:
+    if timezone == reader_zone:
+        return ""
+    return ", UTC" if timezone == "UTC" else f", {timezone} time"
 
 
 def _describe_interval(span: timedelta) -> str:
@@ -110,15 +110,15 @@ def _every_units(number: int, noun: str) -> str:
     return f"Every {noun}" if number == 1 else f"Every {number:,} {noun}s"
 
 
-def _describe_cron(expression: str) -> str:
-    """Describe a cron expression by the values that it matches, not by its spelling."""
+def _describe_cron(expression: str, days: str = "") -> str:
+    """Describe a cron expression by the values that it matches, not by its spelling. `days` replaces its own."""
     fields = cron.parse(expression)
     weekdays, numbered_weekdays = _cron_weekdays(fields)
     times = _clock_times(fields.hours, fields.minutes)
     interval = _regular_interval(
         fields.minutes, fields.hours, is_stepped=cron.normalize(expression).split()[1].startswith("*")
     )
-    days = _cron_days(fields.days)
+    days = days or _cron_days(fields.days)
     if not fields.day_and and (not days or weekdays == _FULL_WEEK):  # one match is enough, and one field always matches
         days, weekdays, numbered_weekdays = "", _FULL_WEEK, ()
     months = (

@@ -264,6 +264,7 @@ def test_one_shard_is_restored_and_names_that_are_now_doubled_are_reported(two, 
     two.wait_until_unused()
     message = restore._restore_file(file, tmp_path / "data", force=True)
     assert message.startswith("Restored shard 1 from")
+    assert "API keys" not in message
     assert "Tasks in different shards have the same name: 'report'." in message
     assert {task["id"] for task in client.get(TASKS).json["items"]} == {old["id"], new["id"]}
     create_in(client, 1)
@@ -276,7 +277,8 @@ def test_a_restore_of_the_first_shard_names_the_limits_that_are_lost(two, client
     client.put("/api/v1/limits/crm", json={"concurrency": 1})
     forget_connections()
     two.wait_until_unused()
-    assert "will be gone: 'crm'" in restore._restore_file(file, tmp_path / "data", force=True)
+    message = restore._restore_file(file, tmp_path / "data", force=True)
+    assert ("will be gone: 'crm'" in message, "API keys" in message) == (True, True)
 
 
 def test_a_backup_with_swapped_urls_deletes_no_earlier_one(two, tmp_path):

@@ -163,8 +163,7 @@ def describe(schedule: Mapping[str, Any], now: datetime, zone: str | None = None
         parsed = schedules.parse(schedule, now=now)
         if isinstance(parsed, schedules.Once) and schedule["type"] == "once":
             return f"Once, on {filters.exact(parsed.at, zone).removesuffix(f' {zone}').removesuffix(':00')}"
-        description = schedules.describe(parsed, names_utc=zone != "UTC")
-        return description.removesuffix(f", {zone} time")
+        return schedules.describe(parsed, reader_zone=zone)
     except (errors.Invalid, ValueError, OverflowError):
         return "unreadable schedule"  # an older release may have accepted it
 
