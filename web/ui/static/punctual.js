@@ -371,7 +371,7 @@ function confirmAction(event, question) {
   const names = boxes.map((each) => each.dataset.name).filter(Boolean).slice(0, 5);
   const others = names.length && ticked > names.length ? ` and ${ticked - names.length} more` : "";
   dialog.querySelector(".names").textContent = names.join(", ") + others;
-  const [, title, text] = question.replace(/\{n\} (\w+)s\b/, (_, noun) => `${ticked} ${noun}${ticked === 1 ? "" : "s"}`).match(/^(.*?)\?\s*(.*)$/s);
+  const [, title, text] = question.replace(/\{n\} (\w+)s\b/, (_, noun) => `${ticked} ${noun}${ticked === 1 ? "" : "s"}`).match(/^([^?]*)\??\s*(.*)$/s);
   event.preventDefault();
   dialog.querySelector("h2").textContent = `${title}?`;
   dialog.querySelector(".muted").textContent = text;
