@@ -167,7 +167,7 @@ def test_an_error_names_the_place_and_the_fix(text, words):
 )
 def test_a_line_with_two_readings_is_refused(text, line, fix):
     with pytest.raises(errors.Invalid, match=f"^Line {line} .*{fix}"):
-        read(text)
+        read(f"{text}\n")
 
 
 @pytest.mark.parametrize(

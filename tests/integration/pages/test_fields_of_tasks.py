@@ -15,7 +15,7 @@ from app.schemas.tasks import NESTED_COLUMNS
 from web.ui.fields import plain
 from web.ui.tasks import forms, wording
 
-OF_A_PAUSE = {"state", "note", "resumes_at", "disabled_reason", "is_also_paused"}
+OF_A_PAUSE = {"state", "note", "resumes_at", "disabled_reason"}
 """The logged fields that clients change by actions."""
 
 
