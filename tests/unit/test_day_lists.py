@@ -167,7 +167,7 @@ def test_an_error_names_the_place_and_the_fix(text, words):
 )
 def test_a_line_with_two_readings_is_refused(text, line, fix):
     with pytest.raises(errors.Invalid, match=f"^Line {line} .*{fix}"):
-        read(text)
+        read(f"{text}\n")
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_a_season_that_began_last_year_is_closed_to_its_end():
 @pytest.mark.parametrize("text", ["Dec 24-31", "December 24, 25, 2027", "February 27-30, 2027"])
 def test_a_second_day_is_not_read_as_a_year(text):
     with pytest.raises(errors.Invalid, match="Line 1"):
-        read(text)
+        read(f"{text}\n")
 
 
 @pytest.mark.parametrize(
