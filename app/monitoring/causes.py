@@ -22,16 +22,12 @@ _ORIGIN = r"(?P<host>https?://[^/?#\s']+)"
 _STATUS = r"(?P<status>429|5\d\d)"
 
 PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
-    (re.compile(rf"{_ORIGIN}\S* answered {_STATUS}\b"), ANSWERS),  # http.request
-    (re.compile(r"^(?P<host>\S+) cannot be resolved"), UNRESOLVED),
-    (re.compile(r"^(?P<host>\S+) is not a public address"), PRIVATE),
     (re.compile(rf"\b{_STATUS} (?:Client|Server) Error: .{{,99}} for url: {_ORIGIN}"), ANSWERS),  # requests
     (re.compile(r"\bhost='(?P<host>[^']+)', port=(?P<port>\d+)\): Max retries"), UNREACHABLE),
     (re.compile(rf"\berror '{_STATUS} .{{,99}}' for url '{_ORIGIN}"), ANSWERS),  # httpx
     (re.compile(r"\bFailed to connect to (?P<host>\S+)(?: port |:)(?P<port>\d+)"), UNREACHABLE),  # old and new curl
 )
-"""Messages about a failing host, and the cause for each. Those of `http.request` are for the history of a task, which
-has its errors only as text."""
+"""The messages of other libraries about a failing host, and the cause for each."""
 
 
 class Cause(NamedTuple):

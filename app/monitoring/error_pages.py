@@ -8,9 +8,9 @@ from typing import Any
 MAX_TEXT = 200
 """Characters of a page's text. The run has the response itself."""
 
-_ANSWER = re.compile(
-    r"([A-Z]+ \S+ answered \d+): (\s*<(?:!doctype html|!--|html|head|body|h1).*)", re.IGNORECASE | re.DOTALL
-)
+OF_RESPONSES = ("UnexpectedStatus", "ReceiverBusy")
+
+_PAGE = re.compile(r": (\s*<(?:!doctype html|!--|html|head|body|h1).*)", re.IGNORECASE | re.DOTALL)
 _INLINE = re.compile(r"</?(?:a|b|i|em|strong|span|code)\b[^<>]*>", re.IGNORECASE)
 # The message ends in the middle of the page, so each kind of markup may lack its end.
 _MARKUP = re.compile(r"<(script|style)\b.*?(?:</\1>|$)|<!--.*?(?:-->|$)|<[^>]*>?", re.IGNORECASE | re.DOTALL)
@@ -19,12 +19,12 @@ _MARKUP = re.compile(r"<(script|style)\b.*?(?:</\1>|$)|<!--.*?(?:-->|$)|<[^>]*>?
 def readable_message(error: Mapping[str, Any]) -> str:
     """Return the message of a run's error. If it quotes an HTML page, return the status and the page's text."""
     message = str(error["message"])
-    match = _ANSWER.fullmatch(message)
+    match = _PAGE.search(message) if error.get("type") in OF_RESPONSES else None
     if match is None:
         return message
-    page = (error.get("response") or {}).get("body") or match[2]
+    page = (error.get("response") or {}).get("body") or match[1]
     parts = [" ".join(html.unescape(part).split()) for part in _MARKUP.sub("\0", _INLINE.sub("", page)).split("\0")]
     text = " · ".join(dict.fromkeys(part for part in parts if part))  # the heading usually repeats the title
     if len(text) > MAX_TEXT:
         text = f"{text[: MAX_TEXT - 1]}…"
-    return f"{match[1]}: {text}".removesuffix(": ")
+    return f"{message[: match.start()]}: {text}".removesuffix(": ")

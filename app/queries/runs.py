@@ -176,7 +176,9 @@ def history(session: Session, task_id: UUID, count: int, until: datetime | None 
     """
     columns = (Run.id, Run.scheduled_for, Run.state, Run.attempt_started_at, Run.finished_at)
     error = (Run.error["type"].astext, ": ", func.left(Run.error["message"].astext, ERROR_SHOWN))
-    query = select(*columns, func.concat(*error).label("error")).where(Run.task_id == task_id)
+    query = select(*columns, func.concat(*error).label("error"), Run.error["cause"].astext.label("cause")).where(
+        Run.task_id == task_id
+    )
     newest = query.where(Run.scheduled_for <= until) if until else query
     runs_ = list(reversed(session.execute(newest.order_by(Run.scheduled_for.desc()).limit(count)).all()))
     if until:

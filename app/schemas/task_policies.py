@@ -190,6 +190,13 @@ class NotifySchema(RowSchema):
         },
     )
 
+    @ma.pre_load
+    def _empty_lists(self, notify: Any, **_: Any) -> Any:
+        """Let null remove these contacts, as it removes the webhook."""
+        if not isinstance(notify, dict):
+            return notify
+        return notify | {name: [] for name in ("email", "channels") if notify.get(name, ()) is None}
+
     @ma.pre_dump
     def _add_defaults(self, notify: Fields, **_: Any) -> Fields:
         filled = {"runs": ReportedRuns.NONE.value, **notify}  # see `columns.UNSTORED_DEFAULTS`

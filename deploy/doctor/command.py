@@ -46,7 +46,8 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
     if data_folder.is_joined(data):
         yield from _guarded("settings", _joined_machine(data))
         return
-    yield from _guarded("backup", machine.backups(backups, data, clock.now()))
+    of_backups = list(_guarded("backup", machine.backups(backups, data, clock.now())))
+    yield from of_backups
     try:
         settings_file.load(data)
         embedded = _add_embedded_urls(data)
@@ -57,10 +58,8 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
     yield ok("settings", "valid")
     if "DATABASE_URL" in embedded and (data / data_folder.POSTGRESQL).exists():
         yield from _guarded("versions", machine.programs(data))
-    for finding in _guarded("server", _servers(data, config, embedded)):
-        is_repeated = any(each.text.startswith(finding.text) for each in of_disk)  # the beats watch the same disk
-        if not is_repeated:
-            yield finding
+    shown = {each.subject for each in (*of_disk, *of_backups) if each.level != Level.OK}  # the beats watch these too
+    yield from (each for each in _guarded("server", _servers(data, config, embedded)) if each.subject not in shown)
 
 
 def _guarded(subject: str, findings: Iterable[Finding]) -> Iterator[Finding]:

@@ -12,7 +12,10 @@ from app.monitoring import causes
             "503 Server Error: Busy for url: https://billing:hunter2@api.example.com/x",
             "https://api.example.com answers 503",
         ),
-        ("GET https://billing:p@ss@api.example.com answered 503: busy", "https://api.example.com answers 503"),
+        (
+            "Server error '503 Busy' for url 'https://billing:p@ss@api.example.com/x'",
+            "https://api.example.com answers 503",
+        ),
         ("division by zero", None),
     ],
 )
@@ -31,9 +34,10 @@ def test_a_cause_contains_no_password(message, cause):
     ],
 )
 def test_late_runs_get_the_cause_of_their_first_late_stage(stage, served, cause):
-    assert causes.late_run_cause(stage, "default", served) == cause
+    found = causes.late_run_cause(stage, "default", served)
+    assert (found and found.text) == cause
 
 
 def test_a_target_that_no_worker_has_is_the_cause_only_if_the_queue_has_workers():
-    assert causes.late_run_cause("started", "default", {"default"}, "a.b") == "No worker has the target a.b"
-    assert causes.late_run_cause("started", "default", set(), "a.b") == "Queue default has no worker"
+    assert causes.late_run_cause("started", "default", {"default"}, "a.b").text == "No worker has the target a.b"
+    assert causes.late_run_cause("started", "default", set(), "a.b").text == "Queue default has no worker"

@@ -23,4 +23,9 @@ PAGE = (
     ],
 )
 def test_only_a_page_loses_its_markup(error, text):
-    assert error_pages.readable_message(error) == START + text
+    assert error_pages.readable_message(error | {"type": "UnexpectedStatus"}) == START + text
+
+
+@pytest.mark.parametrize(("type_", "text"), [("ReceiverBusy", "Bad gateway"), ("ValueError", PAGE[:75])])
+def test_the_type_of_an_error_decides_and_not_its_wording(type_, text):
+    assert error_pages.readable_message({"type": type_, "message": f"Got 502: {PAGE[:75]}"}) == f"Got 502: {text}"

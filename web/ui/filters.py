@@ -178,9 +178,9 @@ def body_text(text: str) -> str:
         return text
 
 
-def error_kind(error: str) -> str:
+def error_kind(error: str, cause: str | None) -> str:
     """Return the part of an error that repeats: its cause, or else its text without IDs and times."""
-    return causes.failure_cause({"message": error.partition(": ")[2]}) or _ID.sub(_drop_id, error)
+    return cause or causes.failure_cause({"message": error}) or _ID.sub(_drop_id, error)
 
 
 def _drop_id(word: re.Match[str]) -> str:

@@ -279,8 +279,8 @@ def streak(history: Sequence[Any]) -> Streak | None:
     """Return how long the error of the last run in this history has existed, or None if that run did not fail."""
     if history[-1].state != RunState.FAILED:
         return None
-    error = error_kind(history[-1].error)
-    same = list(takewhile(lambda run: error_kind(run.error) == error, reversed(history)))
+    error = error_kind(history[-1].error, history[-1].cause)
+    same = list(takewhile(lambda run: error_kind(run.error, run.cause) == error, reversed(history)))
     succeeded = (run for run in reversed(history) if run.state == RunState.SUCCEEDED)
     return Streak(
         runs=len(same),

@@ -62,7 +62,7 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
     if answer["outcome"] == "skipped" and notice["type"] == digest.RUN_ENDED:
         return {"sent": False, "why": "Not sent, because paging services get no messages about ended runs."}
     if answer["outcome"] == "skipped":
-        return {"sent": False, "why": "Not sent, because related incidents are still open."}
+        return {"sent": False, "why": "Not sent, because it opens or resolves no alert at a paging service."}
     if answer["outcome"] == "invalid":
         raise errors.Undeliverable(channel_urls.problem(channel, url.get_secret_value(), answer["similar_scheme"]))
     if answer["outcome"] == "no_request":

@@ -34,7 +34,7 @@ OVERSIZED = re.compile(r"5\d\d 5\.(2\.3|3\.4)\b")
 """The enhanced status codes of a mail that is too large for the mailbox or the server."""
 
 BUDGET_DELAY = timedelta(minutes=40)
-"""A mail of this age waits as long after each refusal, so that its attempts outlast a daily quota."""
+"""From this age on, the pause after a refusal grows to this length, so that the attempts outlast a daily quota."""
 
 
 def send(notice: text.Notice, to: str) -> dict[str, Any]:
@@ -138,8 +138,8 @@ def _refusal_error(refusal: smtplib.SMTPResponseException, notice: text.Notice) 
     if is_wrong_login or is_unknown or OVERSIZED.match(reply):
         return errors.Undeliverable(message)
     advice = f"If mailed output uses up your provider's rate, create or lower the limit {MAILED_OUTPUT}."
-    is_old = clock.now() - datetime.fromisoformat(notice["at"]) > BUDGET_DELAY
-    after = BUDGET_DELAY.total_seconds() if is_old else None
+    age = clock.now() - datetime.fromisoformat(notice["at"])
+    after = min(age / 4, BUDGET_DELAY).total_seconds() if age > BUDGET_DELAY else None
     return errors.DeliveryFailed(f"{message.removesuffix('.')}. {advice}", after)
 
 

@@ -202,7 +202,8 @@ def _repeats(runs: Sequence[Run]) -> dict[UUID, list[Run]]:
     def problem(run: Run) -> object:
         if run.state not in {RunState.FAILED, RunState.SKIPPED}:
             return run.id
-        return run.reason, run.error and filters.error_kind(f"{run.error['type']}: {run.error['message']}")
+        error = run.error
+        return run.reason, error and filters.error_kind(f"{error['type']}: {error['message']}", error.get("cause"))
 
     rows: dict[UUID, list[Run]] = {}
     for same in (list(group) for _, group in groupby(runs, problem)):
