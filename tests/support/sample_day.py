@@ -217,6 +217,7 @@ OUTAGES: list[tuple[str, tuple[str, ...], dict[str, str], str]] = [
 """Prefix and names of tasks, their special fields, and the state of their runs."""
 
 BUSY = {"type": "UnexpectedStatus", "message": "POST https://api.crm.example/v3/sync answered 503: busy"}
+BUSY["cause"] = "https://api.crm.example answers 503"
 ADD_RUNS = text("""
     INSERT INTO runs (
         id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, reason, attempt, fired_at,

@@ -51,8 +51,8 @@ def reasons():
     """Update the incidents of all sources, and return the texts of the open ones."""
     with db.transaction() as session:
         health.update_incidents(session, db.now(session))
-        paused = "SELECT tasks.note FROM incidents JOIN tasks ON tasks.id = task_id WHERE state = 'paused'"
-        return list(session.scalars(text(paused)))
+        current = "SELECT note || ' ' || remedy FROM incidents WHERE subject = 'source' AND due_resolution IS NULL"
+        return list(session.scalars(text(current)))
 
 
 @pytest.fixture
@@ -313,7 +313,7 @@ def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(c
     assert "Managed by the app shop-beat" in browser.get(f"{page}/edit").text
 
     execute("UPDATE sources SET problem_since = now() - interval '1 minute'")
-    assert reasons() == ["1 entry cannot be followed."]
+    assert reasons() == ["1 entry cannot be followed. The log of the app's beat has details."]
 
     execute("UPDATE sources SET compared_at = now() - interval '3 minutes'")
     process.sync(reading={"age": 0, "error": "OperationalError"})
@@ -322,10 +322,10 @@ def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(c
     assert "Changes in the app have no effect" in browser.get(page).text
     incidents = browser.get("/incidents").text
     assert "punctual.scheduler.shop-beat" in incidents
-    assert '/resume"' not in incidents, "nobody can resume a system task"
+    assert '/resume"' not in incidents, "a problem has no task to resume"
 
     process.sync(reading={"age": 0})  # a new holder does not know the rejected entries yet
-    assert reasons() == ["1 entry cannot be followed."]
+    assert reasons() == ["1 entry cannot be followed. The log of the app's beat has details."]
     process.sync(reading={"age": 0, "problem": None})
     assert reasons() == []
 

@@ -65,11 +65,6 @@ def own_call(url, **options):
         http_client._shared.clear()
 
 
-def own_message(url):
-    """Fail with only the text of the error, as a worker of an earlier release does."""
-    raise RuntimeError(error_of(own_call, url)["message"])
-
-
 def with_requests(url):
     with requests.Session() as session:
         session.trust_env = False
@@ -93,7 +88,7 @@ def with_curl(url):
     raise RuntimeError(process.stderr)
 
 
-@pytest.mark.parametrize("call", [own_call, own_message, with_requests, with_httpx])
+@pytest.mark.parametrize("call", [own_call, with_requests, with_httpx])
 @pytest.mark.parametrize(("status", "is_shared"), [(503, True), (429, True), (404, False)])
 def test_a_status_is_a_cause_if_it_concerns_the_whole_host(host, call, status, is_shared):
     host.statuses = [status]
@@ -101,22 +96,20 @@ def test_a_status_is_a_cause_if_it_concerns_the_whole_host(host, call, status, i
     assert cause == (f"{host.url} answers {status}" if is_shared else None)
 
 
-@pytest.mark.parametrize("call", [own_call, own_message, with_requests, with_pycurl, with_curl])
+@pytest.mark.parametrize("call", [own_call, with_requests, with_pycurl, with_curl])
 def test_a_refused_connection_has_the_same_cause_in_each_library(listener, call):
     error = error_of(call, f"http://{address(listener)}/a")
     assert causes.failure_cause(error) == f"{address(listener)} cannot be reached"
 
 
-@pytest.mark.parametrize("call", [own_call, own_message])
-def test_a_name_without_an_address_is_a_cause(call):
+def test_a_name_without_an_address_is_a_cause():
     name = "a..invalid"  # Python rejects the empty label, so no name server is asked
-    assert causes.failure_cause(error_of(call, f"http://{name}/")) == f"{name} cannot be resolved"
+    assert causes.failure_cause(error_of(own_call, f"http://{name}/")) == f"{name} cannot be resolved"
 
 
-@pytest.mark.parametrize("call", [own_call, own_message])
-def test_a_private_address_is_a_cause(host, configure, call):
+def test_a_private_address_is_a_cause(host, configure):
     configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="off")
-    assert causes.failure_cause(error_of(call, host.url)) == "127.0.0.1 is not a public address"
+    assert causes.failure_cause(error_of(own_call, host.url)) == "127.0.0.1 is not a public address"
 
 
 def test_a_host_that_hangs_is_a_cause(listener):

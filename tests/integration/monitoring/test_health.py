@@ -23,6 +23,7 @@ from app.tasks import extra_runs, lifecycle
 pytestmark = pytest.mark.usefixtures("database")
 
 BUSY = {"type": "UnexpectedStatus", "message": "GET https://api.example/x answered 503: busy", "traceback": None}
+BUSY["cause"] = "https://api.example answers 503"
 
 
 def finish(task, error=None):
@@ -105,7 +106,7 @@ def test_tasks_are_counted_and_listed_by_their_health(create, client):
 def test_tasks_that_fail_because_of_one_host_are_one_group(create, client):
     for _ in range(3):
         finish(create(), BUSY)
-    finish(create(name="other"), BUSY | {"message": "division by zero"})
+    finish(create(name="other"), BUSY | {"cause": None} | {"message": "division by zero"})
     [alone, together] = groups()
     assert (together.kind, together.cause, together.tasks) == ("failed", "https://api.example answers 503", 3)
     assert len(together.incidents) == 3

@@ -106,7 +106,7 @@ def test_a_reopened_incident_names_the_run_and_the_reason_of_the_new_problem(tas
     with db.transaction() as session:
         incidents.report(session, IncidentKind.FAILED, [second])
     [incident] = find_incidents()
-    assert (incident.run_id, incident.note, incident.cause) == (second.run_id, second.note, second.cause)
+    assert (incident.run_id, incident.note, incident.cause) == (second.run_id, second.note, second.cause.text)
 
 
 def test_two_simultaneous_reports_of_a_returned_problem_open_one_incident(task):

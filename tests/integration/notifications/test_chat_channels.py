@@ -19,7 +19,7 @@ from app.db import run_conditions
 from app.enums import NodeKind
 from app.models import Incident, Run, Task
 from app.monitoring import nodes
-from app.notifications import contacts, reminders, run_reports
+from app.notifications import contact_incidents, contacts, reminders, run_reports
 from app.notifications.transports import channel
 from app.runs import output
 
@@ -151,16 +151,21 @@ def test_a_channel_waits_for_retry_after_and_the_recovery_does_not_overtake(serv
     assert not services.accepted
 
 
-def test_the_overview_warns_of_a_failing_channel_until_a_test_arrives(services, create, send, browser):
-    create()
-    warning = (
-        "Notifications to channel slack fail. The service answered 404 (no_service). Check PUNCTUAL_CHANNEL_SLACK."
-    )
+def test_the_overview_warns_of_a_failing_channel_until_a_test_arrives(
+    services, create, send, browser, configure, still_clock
+):
+    configure(PUNCTUAL_NOTIFY_CHANNELS="slack")
+    warning = "do not arrive: The service answered 404 (no_service). Check PUNCTUAL_CHANNEL_SLACK."
     services.refusals = [(404, "no_service")]
-    for is_failing in (True, False):
-        assert send("/notifications/test?channel=slack").status_code == 303
-        deliver()
-        assert (warning in browser.get("/").text) == is_failing
+    fail(create())
+    deliver()
+    still_clock.advance(120)
+    contact_incidents.update_incidents()
+    assert warning in browser.get("/").text
+    assert send("/notifications/test?channel=slack").status_code == 303
+    deliver()
+    contact_incidents.update_incidents()
+    assert warning not in browser.get("/").text
     assert "Test notification" in str(services.accepted["slack"])
     assert "no_service" in browser.get("/notifications").text
 

@@ -70,13 +70,14 @@ def test_a_wrong_clock_causes_an_incident_until_it_is_right_again(database, jump
     jump(timedelta(0))
     assert upkeep.watch_clock().work == 1
     with db.transaction() as session:
-        assert session.scalars(select(Task.state)).all() == ["completed"]
+        assert session.scalars(select(Incident.due_resolution)).all() == ["recovered"]
+        assert session.scalars(select(Task)).all() == []
 
 
 def clock_notes():
     upkeep.watch_clock()
     with db.transaction() as session:
-        return session.scalars(select(Task.note).where(Task.state == "paused")).all()
+        return session.scalars(select(Incident.note).where(Incident.due_resolution.is_(None))).all()
 
 
 @pytest.mark.parametrize(
@@ -97,7 +98,7 @@ def test_postgresql_is_blamed_only_if_most_machines_agree_on_another_time(browse
     assert ("differs from that of most machines" in browser.get("/cluster").text) == is_noticed
 
 
-@pytest.mark.parametrize("change", ["UPDATE tasks SET note = 'Reworded.'", "UPDATE incidents SET subject = NULL"])
+@pytest.mark.parametrize("change", ["UPDATE incidents SET note = 'Reworded.'", "UPDATE incidents SET subject = NULL"])
 def test_the_restart_of_a_beat_does_not_close_the_incident_of_a_disputed_clock(database, change):
     for name, minutes in {"a@one": 0, "b@two": 5, "c@three": 5}.items():
         announce(timedelta(minutes=minutes), name)
