@@ -4,8 +4,10 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 import marshmallow as ma
 
@@ -62,6 +64,15 @@ def seconds_number(value: timedelta) -> float:
 def format_time(value: datetime) -> str:
     """Format a time as RFC 3339 in UTC with milliseconds, as in all responses."""
     return f"{value.astimezone(UTC):%Y-%m-%dT%H:%M:%S}.{value.microsecond // 1000:03}Z"
+
+
+def parse_ids(keys: Iterable[str]) -> dict[str, UUID]:
+    """Return the ID in each text that is a UUID. Leave out other texts, such as names."""
+    ids = {}
+    for key in keys:
+        with suppress(ValueError):
+            ids[key] = UUID(key)
+    return ids
 
 
 def texts(value: Any) -> Iterator[str]:

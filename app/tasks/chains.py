@@ -9,14 +9,13 @@ after its own writes and then reads, so of two concurrent changes the second see
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
 from sqlalchemy import ARRAY, ColumnElement, Select, Uuid, any_, delete, literal, select, text, update
 from sqlalchemy.orm import Session, aliased
 
-from app import db, errors, models, queries, shards
+from app import db, errors, json_values, models, queries, shards
 from app.access import actors
 from app.db import run_conditions
 from app.enums import IN_USE, RunState, TaskState
@@ -258,10 +257,7 @@ def followers_first(session: Session, task_ids: Sequence[UUID]) -> list[UUID]:
 @shards.reads_everywhere
 def _find(session: Session, keys: Collection[str]) -> dict[str, Task]:
     """Return the tasks that the actor may follow, by the name or id that was given."""
-    ids = queries.ids_by_name(session, keys)
-    for key in keys - ids.keys():
-        with suppress(ValueError):
-            ids[key] = UUID(key)
+    ids = json_values.parse_ids(keys) | queries.ids_by_name(session, keys)
     tasks = _followable(session, ids.values())
     return {key: tasks[task_id] for key, task_id in ids.items() if task_id in tasks}
 

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, Self
@@ -11,7 +10,7 @@ from uuid import UUID
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from app import db
+from app import db, json_values
 from app.access.actors import Actor
 from app.enums import TaskState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
@@ -94,10 +93,7 @@ def unknown(key: str) -> str:
 def find(ask: Ask, keys: Collection[str]) -> Tasks:
     """Find tasks by name or ID. A name refers to the active or paused task, or else to the newest completed one."""
     found = Tasks()
-    ids = {}
-    for key in keys:
-        with suppress(ValueError):
-            ids[key] = UUID(key)
+    ids = json_values.parse_ids(keys)
     names, missing, asked = list(keys), set(ids.values()), set[UUID]()
     while names or missing:  # again if a chain continues in another shard
         for rows in ask(partial(_read, names, missing)):

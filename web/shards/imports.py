@@ -8,7 +8,7 @@ of the changed tasks stay in their shards until the last commit, so that no foll
 import threading
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -19,7 +19,7 @@ from sqlalchemy import func, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import db, errors, models, queries, shards
+from app import db, errors, json_values, models, queries, shards
 from app.access import actors, api_keys
 from app.across_shards import copies, routing
 from app.messages import UPSTREAM_WAIT
@@ -111,7 +111,7 @@ def _rehearse(request: Import, session: Session, _now: datetime) -> dict[str, An
     keys += [
         key for item in request.items if item["target"] == UPSTREAM_WAIT for key in awaited.keys_of(item["kwargs"])
     ]
-    ids = _parse_ids(keys)
+    ids = list(json_values.parse_ids(keys).values())
     of_owner = select(SourceEntry.__table__).where(SourceEntry.source == request.owner)
     entries = shards.ask_each(session, lambda each: each.execute(of_owner).all()) if request.owner else []
     with db.rolled_back(session), sessions.alone():
@@ -179,16 +179,8 @@ def _release(names: Sequence[str], session: Session, _now: datetime) -> None:
 
 def _find_here(session: Session, keys: Sequence[str]) -> set[UUID]:
     """Return the tasks of the current shard that these names or ids may refer to."""
-    ids = {*queries.ids_by_name(session, keys).values(), *_parse_ids(keys)}
+    ids = {*queries.ids_by_name(session, keys).values(), *json_values.parse_ids(keys).values()}
     return {task_id for task_id in ids if shards.of_task(task_id) == shards.current()}
-
-
-def _parse_ids(keys: Sequence[str]) -> list[UUID]:
-    ids = []
-    for key in keys:
-        with suppress(ValueError):
-            ids.append(UUID(key))
-    return ids
 
 
 def _steps(changed: Sequence[Fields], items: Sequence[Fields], ids: Mapping[str, UUID]) -> list[Step]:

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import marshmallow as ma
 from werkzeug.datastructures import MultiDict
 
-from app import errors
+from app import errors, json_values
 from app.schedules import timezones
 from punctual.errors import error_lines
 from punctual.text import blanks
@@ -89,11 +89,7 @@ def labels(texts: Iterable[str]) -> dict[str, str]:
 
 def selected_ids(texts: Sequence[str]) -> list[UUID]:
     """Return the ids of the rows that were ticked in a list, at most MAX_SELECTED. Invalid ones are ignored."""
-    ids = []
-    for text in texts[:MAX_SELECTED]:
-        with suppress(ValueError):
-            ids.append(UUID(text))
-    return ids
+    return list(json_values.parse_ids(texts[:MAX_SELECTED]).values())
 
 
 def parse_local_time(text: str, zone: str, field: str) -> str | None:

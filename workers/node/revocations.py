@@ -4,7 +4,6 @@ Celery itself only remembers the id of a message. But a run may start from anoth
 worker that has started since.
 """
 
-import contextlib
 from collections.abc import Collection
 from functools import partial
 from typing import Any
@@ -15,6 +14,7 @@ from celery.backends.rpc import RPCBackend
 from celery.utils.functional import maybe_list
 from celery.worker import control, state
 
+from app import json_values
 from workers.attempt import revoked_runs, write_queue
 from workers.celery_internals.requests import RunRequest
 from workers.celery_internals.threads import broker_steps
@@ -68,10 +68,7 @@ def _store_revoked(backend: Any, celery_id: str) -> None:
 
 def _runs_of(celery_ids: set[str]) -> set[UUID]:
     """Return the runs that these ids may stand for: the runs with these ids, and those of batches in this worker."""
-    runs = set()
-    for each in celery_ids:
-        with contextlib.suppress(ValueError):  # an ordinary call may have any id
-            runs.add(UUID(each))
+    runs = set(json_values.parse_ids(celery_ids).values())  # an ordinary call may have any id
     for request in tuple(state.reserved_requests):
         if isinstance(request, RunRequest) and request.id in celery_ids:
             runs.update(request.run_ids())
