@@ -53,8 +53,6 @@ SERVICE_POSTGRESQL = {"shared_buffers": "32MB"}
 READY_TARGET = "debug.echo"
 """A target that every worker offers. Once it is listed, a worker is ready."""
 
-read = launcher.read_procfile
-
 
 def serve(
     data: Path,

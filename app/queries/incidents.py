@@ -47,9 +47,8 @@ class IncidentGroup:
 
 
 class AffectedTasks(NamedTuple):
-    """Tasks with open incidents that have the same state and health."""
+    """Tasks with open incidents that have the same health."""
 
-    state: TaskState
     health: Health
     is_system: bool
     """Whether they are problems of the system instead."""
@@ -158,17 +157,14 @@ def _group_by_cause(*, is_open: bool) -> Select[Any]:
 def affected_tasks(session: Session) -> list[AffectedTasks]:
     """Return the number of tasks with open incidents."""
     rows = session.execute(_count_affected_tasks())
-    return [
-        AffectedTasks(TaskState(state), Health(health), is_system, number) for state, health, is_system, number in rows
-    ]
+    return [AffectedTasks(Health(health), is_system, number) for health, is_system, number in rows]
 
 
 @cache
-def _count_affected_tasks() -> Select[str, str, bool, int]:
+def _count_affected_tasks() -> Select[str, bool, int]:
     """Return a query that reads only incidents and the index of inactive tasks, because every page needs it."""
     is_paused, is_completed = _task_is(TaskState.PAUSED), _task_is(TaskState.COMPLETED)
     is_failing = func.bool_or(Incident.kind == IncidentKind.FAILED)
-    state = case((is_paused, TaskState.PAUSED), (is_completed, TaskState.COMPLETED), else_=TaskState.ACTIVE)
     health = case(
         (is_paused, Health.PAUSED),
         (is_failing, Health.FAILING),
@@ -176,9 +172,9 @@ def _count_affected_tasks() -> Select[str, str, bool, int]:
         else_=Health.LATE,
     )
     is_system = func.bool_or(Incident.subject.not_in(TASK_SUBJECTS))
-    tasks = select(state.label("state"), health.label("health"), is_system.label("is_system"))
+    tasks = select(health.label("health"), is_system.label("is_system"))
     columns = tasks.where(Incident.closed_at.is_(None), _IS_CURRENT).group_by(Incident.task_id).subquery().c
-    groups = (columns.state, columns.health, columns.is_system)
+    groups = (columns.health, columns.is_system)
     return select(*groups, func.count()).group_by(*groups)
 
 

@@ -129,9 +129,8 @@ def _start_of_repetition(since: datetime, zone: ZoneInfo) -> datetime | None:
 
 @dataclass(frozen=True, kw_only=True)
 class Change:
-    """A change of the clock at the instant `at`, from the local time `before` to `after`."""
+    """A change of the clock from the local time `before` to `after`."""
 
-    at: datetime
     before: datetime
     after: datetime
 
@@ -143,7 +142,7 @@ def changes(zone: ZoneInfo, since: datetime, until: datetime) -> Iterator[Change
         end = min(day + DAY, until)
         if _utc_offset(day, zone) != _utc_offset(end, zone):
             at = _find_change(day, end, zone)
-            yield Change(at=at, before=to_local(at - SECOND, zone) + SECOND, after=to_local(at, zone))
+            yield Change(before=to_local(at - SECOND, zone) + SECOND, after=to_local(at, zone))
         day = end
 
 

@@ -26,7 +26,7 @@ from support import leaders
 from support.ports import free_port
 
 from app.settings import Settings
-from deploy import embedded_stores, local_server
+from deploy import embedded_stores, launcher, local_server
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
 from drill import postgres_failover, previous_release, rabbitmq_cluster, redis_sentinel, servers, tcp_proxy
@@ -351,7 +351,7 @@ def api(port: int) -> str:
 
 
 def _lines(root: Path) -> dict[str, str]:
-    return local_server.read(root / "Procfile")
+    return launcher.read_procfile(root / "Procfile")
 
 
 def _migrate(stack: Stack, root: Path) -> None:

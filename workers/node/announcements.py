@@ -187,7 +187,6 @@ def _details(consumer: Any) -> dict[str, Any]:
         "directory": _directory(),
         "processes": processes,
         "event_loops": loops.size,
-        "blocked_loops": sum(each.blocked_for > 0 for each in loops.processes),
         **_capacities(max(processes, autoscaler.capacity) if autoscaler else processes),
         **_growth(autoscaler, processes),
         "lacks_broker": consumer.lacks_broker(),
