@@ -11,7 +11,7 @@ from app.schemas import PauseSchema, Schema
 from app.schemas.fields import Boolean, Choice, Number, Time, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
 from punctual.text import blanks
-from web.schemas.common import Labels, YesNo
+from web.schemas.common import Labels, TaskId, YesNo
 
 Fields = dict[str, Any]
 
@@ -106,10 +106,7 @@ class DoneManySchema(WarningsSchema):
 class RunFilterSchema(ActionSchema):
     """Filters for an action on runs."""
 
-    task_id = fields.UUID(
-        error_messages={"invalid_uuid": "Must be a task ID, a UUID."},
-        metadata={"description": "Only runs of this task."},
-    )
+    task_id = TaskId(metadata={"description": "Only runs of this task."})
     since = Time(metadata={"description": "Earliest scheduled time."})
     until = Time(metadata={"description": "Latest scheduled time."})
 
