@@ -55,6 +55,7 @@ class Caller(threading.Thread):
         """The claim or outcome that Punctual has not answered yet. It survives a lost connection."""
         self.answer: Json | None = None
         self.answered_at = -math.inf
+        self.apply: Callable[[Celery, Json], BaseException | None] | None = None
 
     def run(self) -> None:
         self.app.set_current()
@@ -122,7 +123,7 @@ class Caller(threading.Thread):
     def _follow(self, entry: Json, answer: Json | None) -> None:
         self.entry = None
         if answer and entry["kind"] == Step.CLAIM and answer["answer"] == Answer.GRANTED:
-            self.entry = entry | beat_calls.send(self.app, answer["call"])
+            self.entry = entry | beat_calls.send(self.app, answer["call"], self.apply)
 
     def _wait_for_punctual(self, connection: Connection, producer: Producer) -> bool:
         """Wait until Punctual answers. Return False if the worker stops first.

@@ -12,7 +12,6 @@ from celery.utils.time import maybe_make_aware
 
 from punctual.celery.calling import beat_calls, sending
 from punctual.celery.calling.caller import Caller
-from punctual.celery.claiming.claims import Answer
 from punctual.celery.scheduler import connections
 from punctual.celery.scheduler.reading.readers import Found, Reader
 from punctual.types import Json
@@ -23,6 +22,7 @@ class OwnCaller(Caller):
         super().__init__(scheduler.app, process)
         self.scheduler = scheduler
         self.reader = reader
+        self.apply = self._apply
         beat_calls.observe()
 
     def _queues(self) -> list[str]:
@@ -30,11 +30,6 @@ class OwnCaller(Caller):
         if not identity.is_known:  # a request for another schedule of the app would fail here
             return []
         return [sending.scheduler_queue(self.app.conf.task_default_queue, identity.owner) + sending.SUFFIX]
-
-    def _follow(self, entry: Json, answer: Json | None) -> None:
-        self.entry = None
-        if answer and entry["kind"] == sending.Step.CLAIM and answer["answer"] == Answer.GRANTED:
-            self.entry = entry | beat_calls.send(self.app, answer["call"], self._apply)
 
     def _apply(self, _app: Celery, fields: Json) -> BaseException | None:
         key = fields["options"]["headers"][sending.ENTRY_HEADER]
