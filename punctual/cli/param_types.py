@@ -282,12 +282,17 @@ def read_text(path: str, *, max_bytes: int = text_files.MAX_BYTES) -> str:
         raise CliError(f"{path}: cannot be read: {exc}") from None
 
 
+def parse_json(place: str, text: str) -> Any:
+    """Parse JSON from a file. Raise CliError with its place."""
+    try:
+        return loads(text)
+    except (ValueError, RecursionError) as exc:
+        raise CliError(f"{place}: invalid JSON: {exc}") from None
+
+
 def read_object(path: str) -> Json:
     """Read a JSON object from a file."""
-    try:
-        fields = loads(read_text(path, max_bytes=text_files.MIB))
-    except (ValueError, RecursionError) as exc:
-        raise CliError(f"{path}: invalid JSON: {exc}") from None
+    fields = parse_json(path, read_text(path, max_bytes=text_files.MIB))
     if not isinstance(fields, dict):
         raise CliError(f"{path}: must contain a JSON object")
     return fields

@@ -68,9 +68,7 @@ def convert(
         except Unconvertible as exc:
             conversion.add_problem(place, str(exc))
             continue
-        conversion.add_entry(place, place, fields)
-        for note in notes:
-            conversion.note(place, note)
+        conversion.add_entry(place, place, fields, *notes)
     return conversion
 
 

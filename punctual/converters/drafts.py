@@ -83,11 +83,13 @@ class Conversion:
     def add(self, place: str, fields: Json) -> None:
         self.drafts.append(Draft(place=place, fields=fields))
 
-    def add_entry(self, place: str, name: str, fields: Json, *, former_name: str = "") -> None:
+    def add_entry(self, place: str, name: str, fields: Json, *notes: str, former_name: str = "") -> None:
         """Add an entry of another scheduler. It gets a number if an earlier one has its name."""
         fields = {"name": self.names.unique(name)} | fields
         former_name = "" if former_name == name else _tidy(former_name)
         self.drafts.append(Draft(place=place, fields=fields, base_name=_tidy(name), former_name=former_name))
+        for note in notes:
+            self.note(place, note)
 
     def leave_out(self, name: str, reason: str, target: Any = None) -> None:
         """Note an entry that needs no new task."""

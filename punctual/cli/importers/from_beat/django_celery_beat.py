@@ -42,9 +42,7 @@ def convert(objects: list[Any], *, now: datetime, timezone: str | None = None) -
                 conversion.leave_out(place, reason, row.get("task"))
                 continue
             task, notes = _task(row, rows, timezone)
-            conversion.add_entry(place, place, task)
-            for note in notes:
-                conversion.note(place, note)
+            conversion.add_entry(place, place, task, *notes)
         except _ENTRY_ERRORS as exc:
             conversion.add_problem(place, _reason(exc))
         _note_unsupported(conversion, place, fields)

@@ -67,17 +67,11 @@ def _text(source: str) -> str:
 
 def _from_json(source: str, text: str) -> list[Any]:
     if text.lstrip().startswith("["):
-        return list(_parse(source, text))
+        return list(param_types.parse_json(source, text))
     if re.match(r"\s*\{[ \t]*\n", text):
         raise CliError(f"{source}: not a fixture, which is a JSON array of objects or has one object on each line")
-    return [_parse(f"{source}:{number}", line) for number, line in enumerate(text.split("\n"), 1) if line.strip()]
-
-
-def _parse(place: str, text: str) -> Any:
-    try:
-        return param_types.loads(text)
-    except (ValueError, RecursionError) as exc:
-        raise CliError(f"{place}: invalid JSON: {exc}") from None
+    lines = enumerate(text.split("\n"), 1)
+    return [param_types.parse_json(f"{source}:{number}", line) for number, line in lines if line.strip()]
 
 
 class _TreeBuilder(ET.TreeBuilder):
