@@ -707,6 +707,8 @@ CREATE INDEX ix_incidents_closed ON incidents (closed_at)
 CREATE INDEX ix_incidents_notify ON incidents (changed_at)
     WHERE notify_pending;
 CREATE INDEX ix_incidents_opened ON incidents (opened_at, id);
+CREATE INDEX ix_incidents_paused ON incidents (subject)
+    WHERE ((closed_at IS NULL) AND (kind = 'paused'));
 CREATE INDEX ix_incidents_task ON incidents (task_id, kind, opened_at);
 CREATE UNIQUE INDEX uq_incidents_open ON incidents (task_id, kind)
     WHERE (closed_at IS NULL);

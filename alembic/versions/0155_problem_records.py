@@ -36,6 +36,8 @@ ADD_CODES = f"""
     UPDATE incidents SET cause_code = {CODE} FROM batch WHERE incidents.id = batch.id
 """  # noqa: S608 - a constant
 
+IS_OPEN_PAUSE = "closed_at IS NULL AND kind = 'paused'"
+
 
 def upgrade() -> None:
     op.execute("""
@@ -45,6 +47,13 @@ def upgrade() -> None:
     with op.get_context().autocommit_block():
         while op.get_bind().exec_driver_sql(ADD_CODES).rowcount:
             pass
+        lock_timeout = op.get_bind().exec_driver_sql("SHOW lock_timeout").scalar()
+        op.execute("SET lock_timeout = 0")  # these statements wait for open transactions, but block none
+        op.execute(
+            "DROP INDEX CONCURRENTLY IF EXISTS ix_incidents_paused"
+        )  # an interrupted build leaves an invalid one
+        op.execute(f"CREATE INDEX CONCURRENTLY ix_incidents_paused ON incidents (subject) WHERE {IS_OPEN_PAUSE}")
+        op.execute(f"SET lock_timeout = '{lock_timeout}'")
 
 
 def downgrade() -> None:

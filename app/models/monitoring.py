@@ -192,6 +192,7 @@ class Incident(Base):
         one_of("notified", enums.Notified),
         # at most one open incident per task and kind, even if several processes report the problem at once
         Index("uq_incidents_open", "task_id", "kind", unique=True, postgresql_where=text("closed_at IS NULL")),
+        Index("ix_incidents_paused", "subject", postgresql_where=text("closed_at IS NULL AND kind = 'paused'")),
         Index("ix_incidents_notify", "changed_at", postgresql_where=text("notify_pending")),
         # for the list of incidents, newest first, and for those of a task
         Index("ix_incidents_opened", "opened_at", "id"),

@@ -43,7 +43,7 @@ class Watch:
 
 
 def _find_overdue(root: Path) -> str | None:
-    for folder in (root, *sorted(root.glob("shard-*"))):
+    for folder in (root, *sorted(root.glob("shard-*/"))):
         times = [datetime.fromtimestamp(path.stat().st_mtime, UTC) for path in folder.glob("*.dump")]
         if not times:
             return f"{folder} has no backup."

@@ -22,8 +22,8 @@ from punctual.text import wording
 MIN_DURATION = timedelta(minutes=1)
 """Time for which a final failure counts in any case, so that the next delivery cannot hide a lost alert."""
 
-RECENT = timedelta(minutes=5)
-"""A problem that ends without a delivery within this time has only expired, or its contact was removed."""
+RECENT = timedelta(hours=1)
+"""An older failure only keeps its incident open, so that no earlier deliveries need to be read."""
 
 MAX_NAMED_TASKS = 3
 
@@ -35,36 +35,38 @@ def update_incidents() -> int:
     with db.transaction() as session:
         now, known = db.now(session), problem_incidents.current(session, IncidentSubject.CONTACT)
     failures = availability.attempt_each(lambda _: db.run_in_transaction(partial(deliveries.failing, now=now)))
-    failing = [delivery for of_shard in failures.values() for delivery in of_shard]
+    failing = [each for of_shard in failures.values() for each in of_shard]
+    failing = [each for each in failing if _name(each) in known or (each.finished_at or now) > now - RECENT]
     if not (failing or known):
         return 0
     facts = availability.attempt_each(lambda _: db.run_in_transaction(partial(_read, now=now, failing=failing)))
-    tasks: dict[str, Any] = {}
-    arrived_at: dict[str, datetime] = {}
-    for own_tasks, arrivals in facts.values():
-        tasks |= {str(task.id): task for task in own_tasks}
-        arrived_at |= {name: max(at, arrived_at.get(name, at)) for name, at in arrivals.items()}
-    lost = defaultdict(list)
+    is_complete = len(failures) == len(facts) == shards.count()  # otherwise a failure or its repair may be missing
+    tasks = {str(task.id): task for own_tasks, _ in facts.values() for task in own_tasks}
+    arrivals = sorted((each.finished_at, _name(each)) for _, delivered in facts.values() for each in delivered)
+    arrived_at = {name: at for at, name in arrivals if at}
+    lost, unrepaired = defaultdict(list), set()
     for delivery in failing:
-        name, failed_at = _name(delivery), delivery.finished_at
-        is_repaired = failed_at and failed_at < arrived_at.get(name, failed_at)
-        if (failed_at and failed_at > now - MIN_DURATION) or (not is_repaired and _is_in_use(delivery, tasks)):
+        name, failed_at = _name(delivery), delivery.finished_at or now
+        is_new = delivery.finished_at and failed_at > now - MIN_DURATION
+        lasts = failed_at >= arrived_at.get(name, failed_at)
+        if lasts:
+            unrepaired.add(name)
+        if is_new or (is_complete and lasts and _is_in_use(delivery, tasks)):
             lost[name].append(delivery)
-    found = {name: _describe(of_contact, tasks) for name, of_contact in lost.items()}
-    if min(len(failures), len(facts)) < shards.count():  # a failure may last in the unavailable shard
-        found = known | found
-    expired = known.keys() - {name for name, at in arrived_at.items() if at > now - RECENT}
+    found = {} if is_complete else dict(known)
+    for name, of_contact in lost.items():
+        if problem := _describe(of_contact, tasks) or known.get(name):
+            found[name] = problem
+    expired = unrepaired | (known.keys() - arrived_at.keys())
     with db.transaction() as session:
         return problem_incidents.set_current(session, found.values(), IncidentSubject.CONTACT, expired=expired)
 
 
-def _read(session: Session, now: datetime, failing: Collection[Delivery]) -> tuple[Sequence[Any], dict[str, datetime]]:
-    """Return the tasks that these deliveries list, and when each contact last received a notification."""
+def _read(session: Session, now: datetime, failing: Collection[Delivery]) -> tuple[Sequence[Any], list[Delivery]]:
+    """Return the tasks that these deliveries list, and the recent deliveries that have arrived."""
     ids = cast(list({id_ for delivery in failing for id_ in delivery.task_ids}), ARRAY(Uuid(as_uuid=False)))
     tasks = select(Task.id, Task.name, Task.notify).where(Task.id == any_(ids), Task.state != TaskState.DELETED)
-    since = min([now - RECENT, *(delivery.finished_at or now for delivery in failing)])
-    arrivals = {_name(each): each.finished_at or now for each in deliveries.delivered(session, now, since)}
-    return session.execute(tasks).all(), arrivals
+    return session.execute(tasks).all(), deliveries.delivered(session, now, now - RECENT)
 
 
 def _name(delivery: Delivery) -> str:
@@ -78,8 +80,11 @@ def _is_in_use(delivery: Delivery, tasks: Mapping[str, Any]) -> bool:
     return any(each != each.without(_name(delivery)) for each in audiences)
 
 
-def _describe(lost: Sequence[Delivery], tasks: Mapping[str, Any]) -> Problem:
-    names = dict.fromkeys(tasks[id_].name for delivery in lost for id_ in delivery.task_ids if id_ in tasks)
-    about = f" about {wording.listing(list(names), MAX_NAMED_TASKS)}" if names else ""
-    error = (lost[0].error or "").removesuffix(".")
+def _describe(lost: Sequence[Delivery], tasks: Mapping[str, Any]) -> Problem | None:
+    """Return None while the next attempt of each delivery is under way, because it has no error then."""
+    error = next((each.error.removesuffix(".") for each in lost if each.error), None)
+    if error is None:
+        return None
+    names = sorted({tasks[id_].name for delivery in lost for id_ in delivery.task_ids if id_ in tasks})
+    about = f" about {wording.listing(names, MAX_NAMED_TASKS)}" if names else ""
     return problems.CONTACT_FAILING.of(name=_name(lost[0]), contact=lost[0].contact, about=about, error=error)

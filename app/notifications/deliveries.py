@@ -33,8 +33,7 @@ IS_WATCHED = "is_watched"
 RETRY_GRACE = timedelta(minutes=15)
 
 FAILURE_TTL = timedelta(days=1)
-
-MAX_FAILING = 5_000
+"""Time for which a final failure counts."""
 
 TIME_BASED = 7
 """The version of UUIDs that begin with their time, see RFC 9562."""
@@ -111,7 +110,7 @@ def may_see_all(session: Session) -> bool:
 
 
 def failing(session: Session, now: datetime) -> list[Delivery]:
-    """Return the watched deliveries that failed within FAILURE_TTL, or have failed for RETRY_GRACE. Newest first."""
+    """Return the last watched delivery of each contact and tasks that has failed finally, or for RETRY_GRACE."""
     times = {"since": now - SYSTEM_RETENTION, "failed_since": now - FAILURE_TTL, "started_before": now - RETRY_GRACE}
     return _load(session.execute(_FAILING, times))
 
@@ -171,7 +170,7 @@ _RECENT = text(f"""
 """)  # noqa: S608 - constants
 # Each half of the union has an index.
 _FAILING = text(f"""
-    SELECT {_COLUMNS}
+    SELECT DISTINCT ON (channel, email, webhook, task_ids) {_COLUMNS}
     FROM tasks, LATERAL (
         SELECT * FROM runs
         WHERE task_id = tasks.id AND state = 'failed' AND scheduled_for > :since AND finished_at > :failed_since
@@ -180,8 +179,7 @@ _FAILING = text(f"""
         WHERE task_id = tasks.id AND finished_at IS NULL AND scheduled_for > :since AND started_at < :started_before
     ) AS runs
     WHERE {_IS_DELIVERY} AND runs.kwargs -> 'notice' ->> '{IS_WATCHED}' = 'true'
-    ORDER BY created_at DESC
-    LIMIT {MAX_FAILING}
+    ORDER BY channel, email, webhook, task_ids, runs.finished_at DESC
 """)  # noqa: S608 - constants
 _DELIVERED = text(f"""
     SELECT DISTINCT ON (channel, email, webhook) {_COLUMNS}

@@ -41,6 +41,9 @@ DEFAULT = "default"
 PAGERS = "pagers"
 """The key of an audience if only its paging services are notified, to resolve their alerts."""
 
+CONTACTS = "contacts"
+"""The key of the audience of failing contacts. It is not paged, delays no other alert, and is not watched itself."""
+
 PAGER_URL = re.compile(
     r"(pagerduty|pagertree|opsgenie|jira|splunk|victorops|signl4|goalerts?|firehydrant|ilert|squadcast|opsimates?"
     r"|incidentio)://|https?://[\w.]+\.(victorops\.com|firehydrant\.com|squadcast\.com|incident\.io)/",
@@ -78,8 +81,6 @@ class Audience:
     may change while a notification is retried."""
     email: tuple[str, ...]
     channels: tuple[str, ...] = ()
-    hears_of_contacts: bool = False
-    """Whether the notification is about failing contacts. It then pages nobody, and its own failure is no problem."""
 
     @property
     def is_empty(self) -> bool:
@@ -127,7 +128,7 @@ def audience_of(incident: Any, config: Settings) -> Audience:
     everyone = audience(incident.notify, config)
     if incident.subject != IncidentSubject.CONTACT:
         return everyone
-    return replace(everyone.without(incident.task_name), hears_of_contacts=True)
+    return replace(everyone.without(incident.task_name), key=CONTACTS)
 
 
 def contact_name(**contact: str | None) -> str:

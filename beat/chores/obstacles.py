@@ -23,7 +23,7 @@ class ObstacleChores(ChoreThread):
             Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
-            Chore(name="watch_contacts", interval=15, step=watch_contacts, max_share=0.02),
+            Chore(name="watch_contacts", interval=15, step=watch_contacts),
         ]
         super().__init__("obstacles", publisher, None, chores)
         self.slow_turns = 0

@@ -55,14 +55,11 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
         "timeout": TIMEOUT,
     }
     answer = _run_program(order)
-    if answer["outcome"] == "skipped" and notice["type"] == digest.REMINDER:
-        return {"sent": False, "why": "Not sent, because paging services need `remind_after` and an open alert."}
-    if answer["outcome"] == "skipped" and notice["type"] == digest.OBSTACLE:
-        return {"sent": False, "why": "Not sent, because paging services get no obstacles."}
-    if answer["outcome"] == "skipped" and notice["type"] == digest.RUN_ENDED:
-        return {"sent": False, "why": "Not sent, because paging services get no messages about ended runs."}
     if answer["outcome"] == "skipped":
-        return {"sent": False, "why": "Not sent, because it opens or resolves no alert at a paging service."}
+        return {
+            "sent": False,
+            "why": "Not sent, because it opens, repeats or resolves no alert of this paging service.",
+        }
     if answer["outcome"] == "invalid":
         raise errors.Undeliverable(channel_urls.problem(channel, url.get_secret_value(), answer["similar_scheme"]))
     if answer["outcome"] == "no_request":

@@ -137,10 +137,11 @@ def _refusal_error(refusal: smtplib.SMTPResponseException, notice: text.Notice) 
     is_unknown = UNKNOWN_ADDRESS.match(reply) and not isinstance(refusal, smtplib.SMTPSenderRefused)
     if is_wrong_login or is_unknown or OVERSIZED.match(reply):
         return errors.Undeliverable(message)
-    advice = f"If mailed output uses up your provider's rate, create or lower the limit {MAILED_OUTPUT}."
+    if "run" in notice:
+        message = f"{message.removesuffix('.')}. If that is a rate limit, create or lower the limit {MAILED_OUTPUT}."
     age = clock.now() - datetime.fromisoformat(notice["at"])
     after = min(age / 4, BUDGET_DELAY).total_seconds() if age > BUDGET_DELAY else None
-    return errors.DeliveryFailed(f"{message.removesuffix('.')}. {advice}", after)
+    return errors.DeliveryFailed(message, after)
 
 
 def _message_id(notice: str, sender: str) -> str:

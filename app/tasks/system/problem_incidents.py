@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from uuid import NAMESPACE_OID, UUID, uuid5
 
-from sqlalchemy import ColumnElement, exists, select, update
+from sqlalchemy import ColumnElement, exists, literal_column, select, update
 from sqlalchemy.orm import Session
 
 from app import db, models, shards
@@ -21,11 +21,13 @@ from app.tasks.system.problem import Problem
 SHARD_BITS = 16
 """The lowest bits of an ID, which decide the shard that a request or a split chooses for it."""
 
+IS_OPEN_PAUSE = Incident.closed_at.is_(None) & (Incident.kind == literal_column("'paused'"))  # as in its index
+
 IS_OLD_CARRIER = models.is_system(Task) & Task.target.in_(releases.OLD_CARRIERS) & (Task.state != TaskState.DELETED)
 
 
 def is_open(*subjects: IncidentSubject) -> ColumnElement[bool]:
-    return exists().where(Incident.closed_at.is_(None), Incident.subject.in_(subjects))
+    return exists().where(IS_OPEN_PAUSE, Incident.subject.in_(subjects))
 
 
 def current(session: Session, *subjects: IncidentSubject, limit: int | None = None) -> dict[str, Problem]:
@@ -83,7 +85,7 @@ def _open_incidents(
     session: Session, subjects: Sequence[IncidentSubject], limit: int | None = None
 ) -> Sequence[Incident]:
     """Put contacts last, because thousands may fail together."""
-    query = select(Incident).where(Incident.closed_at.is_(None), Incident.subject.in_(subjects)).limit(limit)
+    query = select(Incident).where(IS_OPEN_PAUSE, Incident.subject.in_(subjects)).limit(limit)
     query = query.order_by(Incident.subject == IncidentSubject.CONTACT, Incident.task_name)
     return session.scalars(query.execution_options(populate_existing=True)).all()
 

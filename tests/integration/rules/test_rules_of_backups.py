@@ -46,6 +46,7 @@ def test_only_a_timer_that_was_turned_off_excuses_a_missing_backup(system, sink,
 @thorough
 def test_each_shard_needs_its_backup(system, sink):
     with states.watched_backups(system) as folder:
+        (folder / "shard-0.tar.gz").touch()
         (folder / "shard-1").mkdir()
         states.write_backup(folder, hours_ago=0)
         states.write_backup(folder / "shard-1", hours_ago=48)

@@ -6,8 +6,10 @@ import pytest
 from sqlalchemy import text
 from support import chat_services, receivers
 
-from app import db
+from app import db, errors
+from app.notifications import contact_incidents
 from app.outgoing import route
+from app.shards import availability
 
 LEFT, OPS = "left@example.com", "ops@example.com"
 UNKNOWN, BUSY = "550 5.1.1 No such user", "451 4.3.0 Try again later"
@@ -86,6 +88,7 @@ def test_a_contact_that_keeps_refusing_is_reported_after_15_minutes_and_recovers
     assert box.mails == problems(system) == []
     wait(system, 120)
     assert subjects(box) == [f"punctual.contact.email.{LEFT} has a problem"]
+    assert f"{BUSY}. Correct or remove" in box.mails[0][1].get_content()
     box.refused = {}
     wait(system, 900)
     assert subjects(box, LEFT) == ["payroll failed"]
@@ -204,3 +207,47 @@ def test_the_url_of_a_webhook_stays_secret_and_a_restricted_key_sees_nothing(sys
     assert "do not arrive" in visitor("viewer").get("/").text
     assert "do not arrive" not in restricted.get("/").text
     assert restricted.get(f"/tasks/{problem['task_id']}").status_code == 404
+
+
+@thorough
+def test_the_reports_of_contacts_delay_no_alert(system, box, sink, configure):
+    box.refused = {f"gone{number}@example.com": UNKNOWN for number in range(5)}
+    configure(PUNCTUAL_NOTIFY_EMAIL=",".join(box.refused))
+    system.create(name="first", target="debug.fail")
+    system.run_until(lambda: len(sink.posts) > 1, within=90, step=3)
+    system.create(name="second", target="debug.fail")
+    system.run_until(lambda: "second failed" in str(sink.posts), within=15, step=3)
+
+
+@thorough
+def test_the_report_waits_for_the_error_of_an_attempt_that_is_under_way(system, box):
+    box.refused = {LEFT: BUSY}
+    fail(system)
+    for seconds in (0, 900, 0):
+        wait(system, seconds)
+    assert "451" in box.mails[0][1].get_content()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shard_count", [2])
+def test_an_unavailable_shard_neither_ends_nor_revives_a_problem(system, box, monkeypatch):
+    def update_without(shard):
+        def attempt(number, step, real=availability.attempt):
+            if number == shard:
+                raise errors.Unavailable
+            return real(number, step)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(availability, "attempt", attempt)
+            return contact_incidents.update_incidents()
+
+    fail(system, shard=1)
+    wait(system)
+    wait(system, 60)
+    assert (update_without(1), len(problems(system))) == (0, 1)
+    box.refused = {}
+    fail(system, "other", shard=0)
+    wait(system)
+    wait(system, 60)
+    assert subjects(box)[-1].endswith("recovered")
+    assert update_without(0) == 0
