@@ -224,10 +224,10 @@ def rolled_back(session: Session) -> Iterator[None]:
         session.info.update(info)
 
 
-def lock(session: Session, name: Lock, *, shared: bool = False) -> None:
+def lock(session: Session, name: Lock | str, *, shared: bool = False) -> None:
     """Wait for a lock, and hold it until the end of this transaction."""
     take = func.pg_advisory_xact_lock_shared if shared else func.pg_advisory_xact_lock
-    session.execute(select(take(name)))
+    session.execute(select(take(func.hashtextextended(name, 0) if isinstance(name, str) else name)))
 
 
 def try_lock(session: Session, lock: Lock) -> bool:

@@ -24,7 +24,7 @@ def _is_announced(detail: str) -> ColumnElement[bool]:
 
 
 MODULES_NEED_UPDATE = _is_announced("broken_modules") | problem_incidents.is_open(IncidentSubject.MODULE)
-DISK_NEEDS_UPDATE = (
+FILES_NEED_UPDATE = (
     _is_announced(disks.DETAIL) | _is_announced(backups.DETAIL) | problem_incidents.is_open(*DISK_SUBJECTS)
 )
 
@@ -57,7 +57,7 @@ def update_modules(session: Session, now: datetime) -> int:
     return problem_incidents.set_current(session, found, IncidentSubject.MODULE)
 
 
-def update_disk(session: Session, now: datetime) -> int:
+def update_files(session: Session, now: datetime) -> int:
     """Report a disk of `punctual server` that is nearly full, and an overdue backup. A full disk would send nothing."""
     beats = nodes.present(session, NodeKind.BEAT, now)
     if not beats:  # as after an outage, when nothing shows yet that the disk has room

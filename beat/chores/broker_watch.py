@@ -43,12 +43,10 @@ class BrokerWatch(ChoreThread):
         if self._has_failed_for_long():
             # Each beat checks by itself whether it reaches the broker, so no restart hides that cause.
             self.closing_delay = 0.0 if outage.is_unreachable else CLOSING_DELAY
-            with db.transaction() as session:
-                return TurnResult(broker_incident.open_incident(session, outage))
-        if has_broker and self._has_recovered():
-            with db.transaction() as session:
-                return TurnResult(broker_incident.close_incident(session))
-        return TurnResult()
+        elif not (has_broker and self._has_recovered()):
+            return TurnResult()
+        with db.transaction() as session:
+            return TurnResult(broker_incident.update_incident(session, outage))
 
     def _note(self, outage: Outage) -> None:
         now = clock.monotonic()

@@ -41,7 +41,7 @@ class Chores(ChoreThread):
             Chore(name="watch_modules", interval=2, step=watch_modules, required_work="broken_modules"),
             Chore(name="watch_machines", interval=2, step=self.watch_machines, required_work="machines"),
             Chore(name="skip_backlogs", interval=1, step=self.skip_backlogs, max_share=0.5, required_work="machines"),
-            Chore(name="watch_disk", interval=2, step=watch_disk, required_work="disk_shortages"),
+            Chore(name="watch_disk", interval=2, step=watch_disk, required_work="files"),
             Chore(name="delete_old_carriers", interval=5, step=delete_old_carriers, required_work="old_carriers"),
             Chore(name="watch_vanished", interval=2, step=watch_vanished, required_work="vanished_nodes"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
@@ -189,7 +189,7 @@ def watch_modules() -> TurnResult:
 def watch_disk() -> TurnResult:
     """Open and close the incidents about a nearly full disk and an overdue backup."""
     with db.transaction() as session:
-        return TurnResult(system_incidents.update_disk(session, db.now(session)))
+        return TurnResult(system_incidents.update_files(session, db.now(session)))
 
 
 def delete_old_carriers() -> TurnResult:

@@ -101,7 +101,7 @@ def _chores_query() -> str:
         idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
         sources=exists().select_from(Source) | problem_incidents.is_open(IncidentSubject.SOURCE),
         broken_modules=system_incidents.MODULES_NEED_UPDATE,
-        disk_shortages=system_incidents.DISK_NEEDS_UPDATE,
+        files=system_incidents.FILES_NEED_UPDATE,
         old_carriers=exists().where(problem_incidents.IS_OLD_CARRIER),
         machines=machine_incidents.NEEDS_UPDATE,
         vanished_nodes=exists().select_from(VanishedNode),

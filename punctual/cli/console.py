@@ -119,7 +119,10 @@ class Console:
         """Print a task that was saved, and the server's warnings about it."""
         without_warnings = {name: value for name, value in task.items() if name != "warnings"}
         self.one(task if self.as_json else without_warnings, for_people)
-        for warning in task.get("warnings", ()):
+        self.warn(task.get("warnings", ()))
+
+    def warn(self, warnings: Iterable[str]) -> None:
+        for warning in warnings:
             self.say(f"warning: {warning}")
 
     def note_utc(self, schedule: Json, typed_zone: str | None) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import func, select, text
+from sqlalchemy import select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
@@ -89,7 +89,7 @@ def _turn(owner: str | None) -> Iterator[None]:
         with sessions.transaction(shards.FIRST) as session:
             db.set_time_limit(session, db.BULK_LIMIT)
             if owner:
-                session.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"import\n{owner}", 0))))
+                db.lock(session, f"import\n{owner}")
             yield
     finally:
         _importing.release()

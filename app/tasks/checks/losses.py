@@ -51,18 +51,18 @@ def _dropped_call(function: str | None, task: Task) -> list[str]:
 
 
 def _dropped_contacts(before: Fields, after: Fields) -> list[str]:
-    kept = _contacts(after)
-    dropped = [contact for contact in _contacts(before) if contact not in kept]
+    kept = contacts(after)
+    dropped = [contact for contact in contacts(before) if contact not in kept]
     return [f"The task no longer has these contacts: {', '.join(dropped)}."] if dropped else []
 
 
 def _redirected_output(before: Fields, after: Fields) -> list[str]:
-    if "runs" in after and _contacts(before) and not _contacts(after):
+    if "runs" in after and contacts(before) and not contacts(after):
         return ["The default contacts now get the output of its runs. To stop that, set notify.runs to none."]
     return []
 
 
-def _contacts(notify: Fields) -> list[str]:
+def contacts(notify: Fields) -> list[str]:
     names = [f"channel {name}" for name in notify.get("channels", ())]
     if notify.get("webhook"):  # only its host, because its path may be secret
         names.append(f"{urlsplit(notify['webhook']).hostname} by webhook")

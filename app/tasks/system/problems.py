@@ -4,52 +4,52 @@ A kind has a row for each of its causes. `Problem.of` fills the braces. If a row
 """
 
 from dataclasses import replace
+from functools import partial
 
 from app.db import connection_limits
 from app.enums import IncidentSubject, ObstacleKind
 from app.monitoring import backups, disks, duplicate_machines, obstacle
 from app.tasks.system.problem import Part, Problem
 
-COMMITS_STALLED = Problem(
+_outage = partial(Problem, is_outage=True)
+_warning = partial(Problem, is_warning=True)
+
+COMMITS_STALLED = _outage(
     kind="commits_stalled",
     condition="PostgreSQL answers queries, but [confirms no commits](troubleshooting#postgresql-confirms-no-commits).",
     message="PostgreSQL confirms no commits, so no task starts.",
     remedy="Check its synchronous standby and its disk.",
     part=Part.DATABASE,
     label="Commits stalled",
-    is_outage=True,
     fails="beats",
 )
-NO_BEAT = Problem(
+NO_BEAT = _outage(
     kind="no_beat",
     condition="No beat has sent a heartbeat for 5 s.",
     message="No beat is running, so no task starts.",
     remedy="Start one with `punctual beat`, or check the logs.",
     part=Part.BEATS,
     label="None running",
-    is_outage=True,
     fails="beats",
 )
-WRONG_CLOCK = Problem(
+WRONG_CLOCK = _outage(
     kind="wrong_clock",
     condition="[PostgreSQL's clock](troubleshooting#the-server-clock-is-wrong) differs from every beat's by a minute.",
     message="PostgreSQL's clock differs from that of every beat, so no task starts.",
     remedy="Synchronise these machines with a time server.",
     part=Part.BEATS,
     label="Wrong clock",
-    is_outage=True,
     fails="clock",
     subject=IncidentSubject.CLOCK,
     name="punctual.clock",
 )
-CLOCK_SKEW = Problem(
+CLOCK_SKEW = _warning(
     kind="clock_skew",
     condition="PostgreSQL's clock differs by a minute from that of most machines with a beat.",
     message="PostgreSQL's clock differs from that of most machines, so tasks start at the wrong time.",
     remedy="Synchronise the primary's machine with a time server.",
     part=Part.DATABASE,
     label="Wrong clock",
-    is_warning=True,
     subject=IncidentSubject.DISPUTED_CLOCK,
     name=WRONG_CLOCK.name,
 )
@@ -79,14 +79,13 @@ WORKERS_WITHOUT_BROKER = replace(
     label="Unavailable to workers",
     subject=IncidentSubject.BROKER_OF_WORKERS,
 )
-WORKERS_DOWN = Problem(
+WORKERS_DOWN = _outage(
     kind="workers_down",
     condition="No worker has sent a heartbeat for 5 s.",
     message="No worker is running, so runs wait.",
     remedy="Start one with `punctual worker`, or check the logs.",
     part=Part.WORKERS,
     label="None running",
-    is_outage=True,
     fails="queues",
 )
 WORKERS_DRAINING = replace(
@@ -96,24 +95,22 @@ WORKERS_DRAINING = replace(
     remedy="Start a new one with `punctual worker`.",
     label="All draining",
 )
-WORKER_STALLED = Problem(
+WORKER_STALLED = _outage(
     kind="worker_stalled",
     condition="A worker cannot record the outcomes of its runs. This is an outage only if all workers are affected.",
     message="{workers} cannot record the outcomes of runs.",
     remedy="Check PostgreSQL's disk, and the logs.",
     part=Part.WORKERS,
     label="{count} stalled",
-    is_outage=True,
     fails="workers",
 )
-QUEUE_STUCK = Problem(
+QUEUE_STUCK = _outage(
     kind="queue_stuck",
     condition="A queue has workers, but they start no runs, not even its canary (a test run).",
     message="Queue {queue} does not execute runs.",
     remedy="Add a worker if long runs occupy all processes. Otherwise check the logs.",
     part=Part.QUEUES,
     label="Stuck",
-    is_outage=True,
     fails="queues",
 )
 QUEUE_UNDECLARED = replace(
@@ -129,33 +126,30 @@ NO_WORKER = replace(
     condition="A queue has active tasks or waiting runs but no worker, or a connected app has lost its workers.",
     remedy="Start a worker for the queue, or move its tasks.",
 )
-QUEUE_BEHIND = Problem(
+QUEUE_BEHIND = _warning(
     kind="queue_behind",
     condition="A run has waited more than 10 s for a free worker.",
     message="Queue {queue} is behind.",
     remedy="Add a worker, or give slow tasks their own queue. `punctual forecast` names the bottleneck.",
     part=Part.QUEUES,
     label="Behind",
-    is_warning=True,
 )
-NO_BUCKET = Problem(
+NO_BUCKET = _warning(
     kind="no_bucket",
     condition="No beat holds a lease in Redis, so all runs start 3 s late.",
     message="No beat holds a bucket, so runs start 3 s late.",
     remedy="Check Redis, REDIS_URL and the logs.",
     part=Part.REDIS,
     label="Not in use",
-    is_warning=True,
     fails="beats",
 )
-NO_CONTACT = Problem(
+NO_CONTACT = _warning(
     kind="no_contact",
     condition="A beat or worker stopped sending heartbeats within the last minute, and has not been replaced.",
     message="There is no contact with {processes}.",
     remedy="Check the machine and the logs.",
     part=Part.WORKERS,
     label="{count} without contact",
-    is_warning=True,
 )
 MACHINE_ABSENT = Problem(
     kind="machine_absent",
@@ -168,73 +162,66 @@ MACHINE_ABSENT = Problem(
     subject=IncidentSubject.MACHINE,
     name="punctual.machine.{name}",
 )
-DUPLICATE_MACHINE = Problem(
+DUPLICATE_MACHINE = _warning(
     kind="duplicate_machine",
     condition="Two hosts are connected under the name of one joined machine.",
     remedy=duplicate_machines.REMEDY,
     part=Part.WORKERS,
     label="Duplicate machine",
-    is_warning=True,
     warns="machines",
     subject=IncidentSubject.DUPLICATE_MACHINE,
     name="punctual.duplicate_machine.{name}",
 )
-OUTDATED_CLIENT = Problem(
+OUTDATED_CLIENT = _warning(
     kind="outdated_client",
     condition="A worker or sync process of a connected app has a client package before 0.9.0.",
     message="The client of {process} is older than 0.9.0.",
     remedy="Upgrade the package `punctual-client` in its app, and restart the app's workers and beats.",
     part=Part.WORKERS,
     label="Outdated client",
-    is_warning=True,
 )
-CONNECTION_LIMIT = Problem(
+CONNECTION_LIMIT = _warning(
     kind="connection_limit",
     condition="A connection limit of PostgreSQL is below 20, or all its connections are in use."
     " `punctual doctor` exits with 1 if it gets no connection itself.",
     remedy=connection_limits.REMEDY,
     part=Part.DATABASE,
     label="Connection limit",
-    is_warning=True,
 )
-OLD_SNAPSHOT = Problem(
+OLD_SNAPSHOT = _warning(
     kind="old_snapshot",
     condition="An old PostgreSQL snapshot slows the queries for runs.",
     remedy="End the long transaction or dump that holds it.",
     part=Part.DATABASE,
     label="Old snapshot",
-    is_warning=True,
     warns="snapshot",
 )
-DISK_NEARLY_FULL = Problem(
+DISK_NEARLY_FULL = _warning(
     kind="disk_nearly_full",
     condition="The disk of `punctual server` is nearly full. Below 200 MB, `punctual doctor` exits with 1.",
     remedy=disks.REMEDY,
     part=Part.DATABASE,
     label="Disk nearly full",
-    is_warning=True,
     warns="disk",
     subject=IncidentSubject.DISK,
     name="punctual.disk",
 )
-BACKUP_OVERDUE = Problem(
+BACKUP_OVERDUE = _warning(
     kind="backup_overdue",
     condition="The service has made no backup for 26 hours, although its timer is on.",
     remedy=backups.REMEDY,
     part=Part.DATABASE,
     label="Backup overdue",
-    is_warning=True,
     fails="backup",
     subject=IncidentSubject.BACKUP,
     name="punctual.backup",
 )
-AUTO_PAUSED = Problem(
+AUTO_PAUSED = _warning(
     kind="auto_paused",
     condition="Punctual has paused a task that it cannot read.",
     message="Punctual has paused the task {tasks}.",
     remedy="Correct the cause that the System page and `punctual system` list for each.",
     label="Auto-paused",
-    is_warning=True,
 )
 SOURCE_SILENT = replace(
     AUTO_PAUSED,
@@ -259,14 +246,13 @@ SOURCE_REJECTED = replace(
     remedy="The log of the app's beat has details.",
     name="punctual.entries.{name}",
 )
-CONTACT_FAILING = Problem(
+CONTACT_FAILING = _warning(
     kind="contact_failing",
     condition="A [notification](notifications#if-a-notification-is-not-delivered) to a contact has finally failed,"
     " or has failed for 15 minutes.",
     message="Notifications to {contact}{about} do not arrive: {error}.",
     remedy="Correct or remove that contact. `punctual notifications list` shows the deliveries.",
     label="Contact failing",
-    is_warning=True,
     fails="channels",
     subject=IncidentSubject.CONTACT,
     name="{name}",

@@ -42,7 +42,8 @@ SIGNS = {
         "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
         """ VALUES ('w', 'worker', now(), now(), '{"broken_modules": {}}')"""
     ),
-    "disk_shortages": (
+    "old_carriers": "UPDATE tasks SET target = 'punctual.disk'",
+    "files": (
         "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
         """ VALUES ('b', 'beat', now(), now(), '{"disk_shortage": ""}')"""
     ),

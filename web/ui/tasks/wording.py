@@ -7,7 +7,6 @@ import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 from app import errors, schedules
 from app.arguments import placeholders
@@ -16,6 +15,7 @@ from app.messages import COMMAND, UPSTREAM_WAIT
 from app.models import Task, TaskLike
 from app.queries import TaskHealth
 from app.settings import load as load_settings
+from app.tasks.checks import losses
 from app.tasks.system.problem import Problem
 from app.upstream import awaited
 from punctual import CurrentRun, _time_limits, schedule_types
@@ -231,19 +231,16 @@ def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -
 
 
 def _contacts(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -> Setting:
-    """A webhook shows only its host, because its path may be secret."""
     reported = REPORTED_RUNS.get((notify or {}).get("runs", ""))
     if notify and not notify["on"] and not reported:
         return Setting("Notify", "Nobody is notified.")
-    own = [f"{urlsplit(notify['webhook']).hostname} by webhook"] if notify and notify["webhook"] else []
-    channels = [f"channel {name}" for name in (notify or {}).get("channels", ())]
-    contacts = [*channels, *own, *(notify["email"] if notify else ())] or default_contacts
+    contacts = losses.contacts(notify or {}) or default_contacts
     if not contacts:
         return Setting("Notify", "Nobody is notified. No default contacts are set.", is_warning=True)
     if notify and not notify["on"]:
         return Setting("Notify", f"{', '.join(contacts)}. {reported} No messages about incidents.")
     text = ", ".join(contacts) + (f", if {', '.join(notify['on'])}." if notify else ".")
-    if notify and reported and notify["email"] and default_contacts and not (own or channels):
+    if notify and reported and notify["email"] and default_contacts and not (notify["webhook"] or notify["channels"]):
         text += " The default contacts also get the alerts."
     if notify and notify.get("after_failures", 1) > 1:
         text += f" Failures only after {notify['after_failures']} in a row."

@@ -79,8 +79,7 @@ def _apply_to_one(console: Console, action: str, task: str, extra: Json) -> None
         warnings = _warnings_of_deletion(console, found_task)
         console.api.delete(f"/tasks/{found_task['id']}")
         console.one({"id": found_task["id"], "name": found_task["name"], "state": "deleted"}, task_views.deleted)
-        for warning in warnings:
-            console.say(output.cell(f"warning: {warning}"))
+        console.warn(warnings)
     else:
         changed_task = console.api.post(f"/tasks/{found_task['id']}/{action}", extra)
         title = f"{PAST_TENSES[action].capitalize()} task"
@@ -148,8 +147,7 @@ def _apply_to_all(console: Console, action: str, body: Json) -> int:
         while True:
             response: Json = console.api.post(f"/tasks/bulk/{action}", body)
             total += int(response["tasks"])
-            for warning in response.get("warnings", ()):
-                console.say(f"warning: {warning}")
+            console.warn(response.get("warnings", ()))
             if not response["more"] or not response["tasks"]:
                 return total
     except PunctualError:
