@@ -5,6 +5,7 @@ Add a row for a new event. The events need a mount namespace.
 
 import json
 import subprocess
+import sys
 import time
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -14,9 +15,10 @@ import pytest
 from support import receivers
 from support.joined_machines import KEY, WITHIN, ended
 from support.machine_events import SmallServer, empty, fill, lose_power, private_mounts, reused_process_id
-from support.stores import poll
+from support.stores import ROOT, need, poll
 
 from deploy import embedded_stores
+from deploy.service import units
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.timeout(600)]
 
@@ -180,6 +182,34 @@ def test_a_task_starts_once_and_on_time(server, event):
     with event(server):
         check_main_job(server)
     assert "restarting" not in server.output()
+
+
+def test_the_service_reports_its_overdue_backup_also_after_a_reload(server, tmp_path):
+    need("the folder of systemd's units", there=units.FOLDER.is_dir())
+    (own_units := tmp_path / "units").mkdir()
+    for path, text in units.render(units.Service(user="root", folder=tmp_path, data=server.data, keep=14)).items():
+        (own_units / path.name).write_text(text)
+    subprocess.run([*server.mounts.argv(tmp_path), "mount", "--bind", own_units, units.FOLDER], check=True)
+    (tmp_path / "systemctl").write_text("#!/bin/sh\necho active")
+    (tmp_path / "systemctl").chmod(0o755)
+    server.set(PATH=f"{tmp_path}:{server.env['PATH']}")
+    server.start()
+    server.call("reload")
+    started_early = "UPDATE nodes SET started_at = started_at - interval '2 hours'"
+    script = f"""
+from pathlib import Path
+from deploy import backup
+from deploy.local.databases.embedded_postgres import database_url
+with backup.connection(database_url(Path({str(server.data)!r}))) as link:
+    link.execute({started_early!r})
+"""
+    subprocess.run([*server.mounts.argv(ROOT), sys.executable, "-c", script], check=True)
+    [(_, _, alert)] = poll(lambda: server.contact.posts, within=30)
+    assert f"{server.data}/backups has no backup." in json.loads(alert)["text"]
+    findings = json.loads(server.call("doctor", "--json", code=1).stdout)
+    assert [each["level"] for each in findings if each["subject"] == "backup"] == ["problem"]
+    server.call("backup", str(server.data / "backups"))
+    poll(lambda: b"punctual.backup recovered" in server.contact.posts[-1][2], within=90)
 
 
 def test_a_first_start_names_a_full_shm(server):

@@ -12,7 +12,7 @@ from sqlalchemy import text
 from app import db, forecast, schemas
 from app.access.actors import Actor
 from app.enums import IncidentKind, Role, Via
-from app.monitoring import incidents
+from app.monitoring import causes, incidents
 from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.tasks import lifecycle
@@ -248,8 +248,8 @@ def add_outages() -> None:
             db.execute(session, ADD_RUNS, {"now": now, "prefix": prefix, "state": state, "error": error})
         period = {"slot": now - timedelta(minutes=20), "last_slot": now, "count": 10}
         for kind, prefix, cause in (
-            (late, "reports: ", "Queue reports has no worker"),
-            (failed, "crm: sync ", "https://api.crm.example answers 503"),
+            (late, "reports: ", causes.no_worker("reports")),
+            (failed, "crm: sync ", causes.of_failure(BUSY)),
         ):
             affected = [task for task in tasks if task.name.startswith(prefix)]
             problems = [incidents.Problem(task_id=task.id, cause=cause, **period) for task in affected]

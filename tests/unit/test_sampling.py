@@ -17,7 +17,8 @@ def test_the_configured_share_of_runs_is_traced_for_random_and_derived_ids(share
 
 
 def test_failed_exports_are_logged_only_once(caplog):
-    tracing_sdk.provider("web", "http://127.0.0.1:1", tracing_sdk.Ids()).shutdown()
+    _, of_runs = tracing_sdk.providers("web", "http://127.0.0.1:1", tracing_sdk.Ids())
+    of_runs.shutdown()
     for _ in range(3):
         logging.getLogger("opentelemetry.exporter.otlp.proto.http.trace_exporter").warning("Transient error")
     assert caplog.messages == ["Transient error"]

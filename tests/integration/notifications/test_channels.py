@@ -144,7 +144,7 @@ def test_a_temporary_rejection_of_a_mail_is_retried_and_a_permanent_one_is_not(b
 )
 def test_a_refusal_without_a_final_code_is_retried_whatever_its_words(box, answer):
     box.refusals = [answer]
-    with pytest.raises(DeliveryFailed, match=f"{answer}.*mailed-output"):
+    with pytest.raises(DeliveryFailed, match=f"{answer}$"):
         mail.send(NOTICE, TO)
 
 
