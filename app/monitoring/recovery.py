@@ -160,7 +160,8 @@ _FIND_RESOLUTIONS = text(f"""
         incidents.id,
         incidents.occurrences,
         CASE
-            WHEN incidents.subject IN ({_WITHOUT_TASK}) THEN CASE WHEN {_HAS_SETTLED} THEN incidents.due_resolution END
+            WHEN incidents.subject IN ({_WITHOUT_TASK}) THEN
+                CASE WHEN {_HAS_SETTLED} OR incidents.due_resolution = 'expired' THEN incidents.due_resolution END
             WHEN tasks.state = 'deleted' THEN 'task_deleted'
             WHEN {slow_runs.HAS_SLOW_RUN} THEN NULL
             WHEN {_HAS_SETTLED}

@@ -6,12 +6,12 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from sqlalchemy import ARRAY, Uuid, any_, cast, select
+from sqlalchemy import ARRAY, Uuid, any_, cast, func, select
 from sqlalchemy.orm import Session
 
 from app import db, settings, shards
 from app.enums import IncidentSubject, TaskState
-from app.models import Task
+from app.models import Incident, Task
 from app.notifications import deliveries, digest
 from app.notifications.deliveries import Delivery
 from app.shards import availability
@@ -20,7 +20,7 @@ from app.tasks.system.problem import Problem
 from punctual.text import wording
 
 MIN_DURATION = timedelta(minutes=1)
-"""Time for which a final failure counts in any case, so that the next delivery cannot hide a lost alert."""
+"""Time for which a final failure counts despite a later delivery, so that no lost alert stays hidden."""
 
 RECENT = timedelta(hours=1)
 """An older failure only keeps its incident open, so that no earlier deliveries need to be read."""
@@ -51,7 +51,7 @@ def update_incidents() -> int:
         lasts = failed_at >= arrived_at.get(name, failed_at)
         if lasts:
             unrepaired.add(name)
-        if is_new or (is_complete and lasts and _is_in_use(delivery, tasks)):
+        if (is_new or (is_complete and lasts)) and _is_in_use(delivery, tasks):
             lost[name].append(delivery)
     found = {} if is_complete else dict(known)
     for name, of_contact in lost.items():
@@ -63,9 +63,13 @@ def update_incidents() -> int:
 
 
 def _read(session: Session, now: datetime, failing: Collection[Delivery]) -> tuple[Sequence[Any], list[Delivery]]:
-    """Return the tasks that these deliveries list, and the recent deliveries that have arrived."""
+    """Return the listed tasks with the kinds of their open incidents, and the recent arrivals."""
     ids = cast(list({id_ for delivery in failing for id_ in delivery.task_ids}), ARRAY(Uuid(as_uuid=False)))
-    tasks = select(Task.id, Task.name, Task.notify).where(Task.id == any_(ids), Task.state != TaskState.DELETED)
+    kinds = select(func.string_agg(Incident.kind.distinct(), ", ")).where(
+        Incident.task_id == Task.id, Incident.closed_at.is_(None)
+    )
+    tasks = select(Task.id, Task.notify, Task.name, kinds.scalar_subquery().label("kinds"))
+    tasks = tasks.where(Task.id == any_(ids), Task.state != TaskState.DELETED)
     return session.execute(tasks).all(), deliveries.delivered(session, now, now - RECENT)
 
 
@@ -85,6 +89,7 @@ def _describe(lost: Sequence[Delivery], tasks: Mapping[str, Any]) -> Problem | N
     error = next((each.error.removesuffix(".") for each in lost if each.error), None)
     if error is None:
         return None
-    names = sorted({tasks[id_].name for delivery in lost for id_ in delivery.task_ids if id_ in tasks})
+    listed = {tasks[id_].name: tasks[id_].kinds for delivery in lost for id_ in delivery.task_ids if id_ in tasks}
+    names = [f"{name} ({kinds})" if kinds else name for name, kinds in sorted(listed.items())]
     about = f" about {wording.listing(names, MAX_NAMED_TASKS)}" if names else ""
     return problems.CONTACT_FAILING.of(name=_name(lost[0]), contact=lost[0].contact, about=about, error=error)

@@ -276,7 +276,8 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
 def _reason(row: Any, error: Mapping[str, Any] | None) -> str | None:
     if row.subject == IncidentSubject.FAILED_RUN and error:
         return f"{error['type']}: {error_pages.readable_message(error)}".strip()[:MAX_MESSAGE]
-    return None if row.note is None else f"{row.note[:MAX_MESSAGE]} {row.remedy or ''}".rstrip()
+    note = row.note and row.note[:MAX_MESSAGE]
+    return f"{note} {row.remedy}" if row.remedy and not row.closed_at else note
 
 
 def _format_time(moment: datetime | None) -> str | None:

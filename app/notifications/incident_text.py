@@ -234,7 +234,8 @@ def _waits_to_retry(group: Sequence[Notice]) -> dict[str, str]:
 
 
 def _past_facts(incident: Notice) -> dict[str, str]:
-    facts = {"was": _cause(incident)} if incident["cause"] else {}
+    was = incident["why"] if _kind(incident) == "system" else incident["cause"]
+    facts = {"was": single_line(redaction.mask_text(was))} if was else {}
     facts["from"] = local_time(incident, "opened_at")
     if incident["closed_at"]:  # an incident that has reopened ends only its earlier alert
         facts["until"] = local_time(incident, "closed_at")

@@ -81,7 +81,7 @@ def incident_groups(
     session: Session, limit: int, resolved_since: datetime | None = None
 ) -> tuple[list[IncidentGroup], int]:
     """Return incidents by cause, and the number of further groups. The newest failures are first, and paused tasks
-    last.
+    and the system's problems last.
 
     Return open incidents, or incidents resolved since the given time. The pause of a failing task is left out,
     because the group of its failure shows it.
@@ -127,7 +127,7 @@ def _group_by_cause(*, is_open: bool) -> Select[Any]:
     )
     ids = func.array_agg(aggregate_order_by(Incident.id, Incident.opened_at, Incident.id))
     tasks = func.count(Incident.task_id.distinct())
-    is_paused = func.bool_and(_task_is(TaskState.PAUSED))
+    is_last = func.bool_and(_task_is(TaskState.PAUSED) | Incident.subject.in_(WITHOUT_TASK))
     is_unnotified = Incident.closed_at.is_(None) & (
         Incident.notify_pending | Incident.notified.is_distinct_from(Notified.OPENED)
     )
@@ -149,7 +149,7 @@ def _group_by_cause(*, is_open: bool) -> Select[Any]:
         .where(_IS_CURRENT if is_open else true())
         .where((Incident.kind != IncidentKind.PAUSED) | ~is_failing)
         .group_by(Incident.kind, Incident.cause, case((Incident.cause.is_(None), cast(Incident.id, Text))))
-        .order_by(is_paused, Incident.kind != IncidentKind.FAILED, func.max(Incident.opened_at).desc())
+        .order_by(is_last, Incident.kind != IncidentKind.FAILED, func.max(Incident.opened_at).desc())
         .limit(bindparam("limit", type_=Integer()))
     )
 

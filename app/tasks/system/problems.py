@@ -252,7 +252,7 @@ CONTACT_FAILING = _warning(
     " or has failed for 15 minutes.",
     message="Notifications to {contact}{about} do not arrive: {error}.",
     remedy="Correct or remove that contact. `punctual notifications list` shows the deliveries.",
-    label="Contact failing",
+    label="Undelivered",
     fails="channels",
     subject=IncidentSubject.CONTACT,
     name="{name}",

@@ -3,13 +3,16 @@
 import json
 
 import pytest
+from click.testing import CliRunner
 from sqlalchemy import text
 from support import chat_services, receivers
+from support.callers import KEY
 
 from app import db, errors
 from app.notifications import contact_incidents
 from app.outgoing import route
 from app.shards import availability
+from punctual.cli.__main__ import main
 
 LEFT, OPS = "left@example.com", "ops@example.com"
 UNKNOWN, BUSY = "550 5.1.1 No such user", "451 4.3.0 Try again later"
@@ -66,7 +69,7 @@ def test_the_default_contacts_hear_once_of_an_address_that_bounces(system, box, 
     wait(system)
     [(_, mail)] = box.mails
     assert mail["Subject"] == f"[Punctual] punctual.contact.email.{LEFT} has a problem"
-    assert f"Notifications to {LEFT} about payroll do not arrive" in mail.get_content()
+    assert f"Notifications to {LEFT} about payroll (failed) do not arrive" in mail.get_content()
     assert "550" in mail.get_content()
     [event] = [json.loads(body) for *_, body in sink.posts]
     assert [(each["kind"], each["subject"]) for each in event["data"]["incidents"]] == [("paused", "contact")]
@@ -93,6 +96,8 @@ def test_a_contact_that_keeps_refusing_is_reported_after_15_minutes_and_recovers
     wait(system, 900)
     assert subjects(box, LEFT) == ["payroll failed"]
     assert subjects(box)[1:] == [f"punctual.contact.email.{LEFT} recovered"]
+    assert "about payroll" in box.mails[-1][1].get_content()
+    assert "Correct or remove" not in box.mails[-1][1].get_content()
 
 
 @thorough
@@ -207,6 +212,30 @@ def test_the_url_of_a_webhook_stays_secret_and_a_restricted_key_sees_nothing(sys
     assert "do not arrive" in visitor("viewer").get("/").text
     assert "do not arrive" not in restricted.get("/").text
     assert restricted.get(f"/tasks/{problem['task_id']}").status_code == 404
+
+
+@thorough
+def test_a_retry_to_a_corrected_address_is_no_new_problem(system, box):
+    task = fail(system)
+    wait(system)
+    [bounced] = [each for each in system.get("/notifications")["items"] if each["state"] == "failed"]
+    system.patch(f"/tasks/{task['id']}", notify={"email": ["new@example.com"]})
+    wait(system)
+    system.post(f"/runs/{bounced['run_id']}/retry")
+    wait(system)
+    assert (problems(system), len(subjects(box))) == ([], 1)
+
+
+@thorough
+def test_the_command_line_finds_a_problem_by_its_name(system, url, monkeypatch):
+    fail(system)
+    wait(system)
+    name = f"punctual.contact.email.{LEFT}"
+    monkeypatch.delenv("PUNCTUAL_KEY_FILE", raising=False)
+    result = CliRunner().invoke(
+        main, ["incidents", "--task", name, "--json"], env={"PUNCTUAL_URL": url, "PUNCTUAL_KEY": KEY}
+    )
+    assert [each["task_name"] for each in json.loads(result.stdout)] == [name]
 
 
 @thorough
