@@ -6,6 +6,7 @@ from app.dispatch import publishing
 from app.monitoring import bursts
 from app.notifications import contact_incidents, delivery_runs, obstacle_notices
 from app.obstacles import files, predecessors, survey, waits
+from app.tasks.system import problem_incidents
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 START_DELAY = 15.0
@@ -23,7 +24,7 @@ class ObstacleChores(ChoreThread):
             Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
-            Chore(name="watch_contacts", interval=15, step=watch_contacts),
+            Chore(name="watch_contacts", interval=15, step=watch_contacts, max_share=0.1),
         ]
         super().__init__("obstacles", publisher, None, chores)
         self.slow_turns = 0
@@ -73,7 +74,7 @@ def check_predecessors() -> TurnResult:
 
 def watch_contacts() -> TurnResult:
     """Open and close the incidents about contacts whose notifications do not arrive."""
-    return TurnResult(contact_incidents.update_incidents())
+    return batch_result(contact_incidents.update_incidents(), problem_incidents.BATCH)
 
 
 def _is_in_burst() -> bool:

@@ -37,8 +37,8 @@ class Chores(ChoreThread):
             Chore(name="make_partitions", interval=3600, step=make_partitions),
             Chore(name="recount_tables", interval=1, step=recount_tables, required_work="outgrown_tables"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
-            Chore(name="watch_sources", interval=5, step=self.watch_sources, required_work="sources"),
-            Chore(name="watch_modules", interval=2, step=watch_modules, required_work="broken_modules"),
+            Chore(name="watch_sources", interval=5, step=self.watch_sources, max_share=0.5, required_work="sources"),
+            Chore(name="watch_modules", interval=2, step=watch_modules, max_share=0.5, required_work="broken_modules"),
             Chore(name="watch_machines", interval=2, step=self.watch_machines, required_work="machines"),
             Chore(name="skip_backlogs", interval=1, step=self.skip_backlogs, max_share=0.5, required_work="machines"),
             Chore(name="watch_disk", interval=2, step=watch_disk, required_work="files"),
@@ -124,7 +124,7 @@ class Chores(ChoreThread):
             now = contact_time if database_outages.recent(session) else db.now(session)
             if now is None:
                 return TurnResult()
-            return TurnResult(health.update_incidents(session, now))
+            return batch_result(health.update_incidents(session, now), problem_incidents.BATCH)
 
     def watch_machines(self) -> TurnResult:
         """Record the last contact of each joined machine, and open or close its incident."""
@@ -183,7 +183,7 @@ def watch_clock() -> TurnResult:
 def watch_modules() -> TurnResult:
     """Open and close the incidents about task modules that workers cannot import."""
     with db.transaction() as session:
-        return TurnResult(system_incidents.update_modules(session, db.now(session)))
+        return batch_result(system_incidents.update_modules(session, db.now(session)), problem_incidents.BATCH)
 
 
 def watch_disk() -> TurnResult:

@@ -39,6 +39,7 @@ REMINDER = {
     "backoff_max": "'10 min'",
     "backoff_jitter": "true",
     "timeout": "'5 min'",
+    "default_timeout": "'5 min'",
     "state": "'active'",
     "next_run_at": "slot",
     "run_count": "0",

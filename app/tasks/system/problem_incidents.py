@@ -18,6 +18,9 @@ from app.monitoring import incidents, nodes, releases
 from app.tasks.system import problems
 from app.tasks.system.problem import Problem
 
+BATCH = 500
+"""Maximum number of problems that one transaction changes."""
+
 SHARD_BITS = 16
 """The lowest bits of an ID, which decide the shard that a request or a split chooses for it."""
 
@@ -49,19 +52,22 @@ def set_current(
     The problems named in `expired` end without a message, because nothing has shown their repair.
     """
     wanted = {problem.name: problem for problem in found}
-    changed = {name for name, *_ in _contents(wanted.values()) ^ _contents(current(session, *subjects).values())}
+    differences = _contents(wanted.values()) ^ _contents(current(session, *subjects).values())
+    changed = set(sorted({name for name, *_ in differences})[:BATCH])
     if not changed or not db.try_lock(session, db.Lock.PROBLEMS) or nodes.has_previous_beat(session):
         return 0
     known = {incident.task_name: incident for incident in _open_incidents(session, subjects)}
     news = []
-    for name, problem in wanted.items():
-        incident = known.get(name)
+    for name in changed & wanted.keys():
+        problem, incident = wanted[name], known.get(name)
         if incident is None or incident.due_resolution or incident.subject != problem.subject:
             task_id = incident.task_id if incident else _stable_id(name)
             news.append(incidents.Problem(task_id=task_id, name=name, subject=problem.subject))
     for other in incidents.report(session, IncidentKind.PAUSED, news):
         incidents.change_subject(session, IncidentKind.PAUSED, [other], notifies=other.subject in GRAVE_SUBJECTS)
     for incident in _open_incidents(session, subjects):
+        if incident.task_name not in changed:
+            continue
         if present := wanted.get(incident.task_name):
             incident.note, incident.remedy, incident.due_resolution = present.message, present.remedy, None
         elif incident.due_resolution is None:

@@ -175,7 +175,25 @@ def new_queues_and_broken_modules(crowd):
     crowd.advance(7200)
     crowd.announce_worker(["default"])
     crowd.finish("keep_canaries", f"{canaries} AND state = 'deleted'")
-    crowd.finish("watch_modules", "tasks WHERE state = 'completed'")
+    crowd.finish("watch_modules", "incidents WHERE due_resolution = 'recovered'")
+
+
+def failing_contacts(crowd):
+    crowd.create(lambda name: {"schedule": {"type": "now"}, "notify": {"webhook": f"{crowd.sink.url}/{name}"}})
+    _fire(crowd, 5)
+    crowd.execute(START)
+    crowd.execute("UPDATE tasks SET max_lost = 0")
+    crowd.advance(10)
+    crowd.drain("rescue_lost")
+    crowd.advance(6)
+    crowd.drain("notify")
+    crowd.execute("""
+        UPDATE runs SET state = 'failed', finished_at = now(), error = jsonb_build_object('message', 'Gone.')
+        WHERE target = 'punctual.webhook'
+    """)
+    crowd.finish("watch_contacts", "incidents WHERE subject = 'contact'")
+    crowd.advance(2 * DAY)
+    crowd.finish("watch_contacts", "incidents WHERE due_resolution = 'expired'")
 
 
 def silent_sources(crowd):
@@ -245,6 +263,7 @@ ALL = {
     edited_calendars: 1,
     missing_targets: 1,
     new_queues_and_broken_modules: 1,
+    failing_contacts: 1,
     silent_sources: 1,
     silent_apps: 1,
     absent_machine: 1,
