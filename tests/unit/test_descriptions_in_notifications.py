@@ -15,7 +15,7 @@ RUNBOOK = "https://wiki.example/~ops/_ledger?key=PAY&step=2#month_end"
 
 
 def notice(*descriptions, step=Notified.OPENED):
-    empty = dict.fromkeys(("run_id", "scheduled_for", "closed_at", "note", "notified_by"))
+    empty = dict.fromkeys(("run_id", "scheduled_for", "closed_at", "note", "remedy", "notified_by"))
     same = {"kind": "failed", "opened_at": NOW, "timezone": "UTC", "occurrences": 1, "reopened": 0, "cause": "down"}
     same["subject"] = "failed_run"
     rows = [
