@@ -26,6 +26,8 @@ FROM attempts JOIN runs ON runs.id = attempts.run_id AND runs.scheduled_for = at
 WHERE starts_with({NAME}, %(prefix)s) ORDER BY attempts.attempt
 """
 
+SYNCED = "SELECT count(*) FROM tasks WHERE name = ANY(%(names)s) AND synced_version = version"
+
 ENDED = frozenset({"succeeded", "failed", "cancelled", "skipped"})
 
 
@@ -94,6 +96,14 @@ def read_shards(database_urls: Sequence[str], prefix: str) -> list[Row]:
     """Return the runs of all shards, like `read`. Each database is read by itself, without the product's views."""
     rows = [replace(row, shard=shard) for shard, url in enumerate(database_urls) for row in read(url, prefix)]
     return sorted(rows, key=lambda row: row.slot)
+
+
+def count_synced(database_url: str, names: Sequence[str]) -> int:
+    """Count the named tasks whose current version a beat has written to Redis."""
+    url = database_url.replace("postgresql+psycopg://", "postgresql://", 1)
+    with psycopg.connect(url, connect_timeout=5) as connection:
+        row = connection.execute(SYNCED, {"names": list(names)}).fetchone()
+    return int(row[0]) if row else 0
 
 
 def _row(fields: dict[str, Any], past: dict[str, list[Attempt]]) -> Row:

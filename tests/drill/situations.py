@@ -1,11 +1,11 @@
 """Injects a fault at a bad moment: amid calls, amid commands, or around the slot of a burst."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
-from drill import jobs, servers
+from drill import jobs, run_records, servers
 from drill.injections import (
     FAIL_POINT_TIMEOUT,
     DrillContext,
@@ -29,6 +29,9 @@ FULL_LEASE_AGE = 14.0
 BURST_CALLS = 4_000
 BURST_AHEAD = 90.0
 """Seconds to register a burst. Registering takes 6 s on two free cores, and 45 s on slow and busy ones."""
+
+SYNCED_AHEAD = 7.0
+"""Minimum seconds from the sync of a burst to its slot. The beats prepare a burst in the last 5 s."""
 
 
 def amid_calls(inject: Injection) -> Injection:
@@ -65,10 +68,19 @@ def around_burst(inject: Injection, offset: float) -> Injection:
     @contextmanager
     def around(context: DrillContext) -> Iterator[None]:
         at = (datetime.now(UTC) + timedelta(seconds=BURST_AHEAD)).replace(microsecond=0)
-        context.workload.register_jobs(jobs.request, BURST_CALLS, at, 0)
-        require_registered_before(at - timedelta(seconds=1))
+        names = context.workload.register_jobs(jobs.request, BURST_CALLS, at, 0)
+        _wait_synced(context, names)
+        require_registered_before(at - timedelta(seconds=SYNCED_AHEAD))
         sleep_until(at + timedelta(seconds=offset))
         with inject(context):
             yield
 
     return around
+
+
+def _wait_synced(context: DrillContext, names: Sequence[str]) -> None:
+    servers.poll(
+        lambda: sum(run_records.count_synced(url, names) for url in context.stack.record_urls) == len(names),
+        within=BURST_AHEAD,
+        description="the sync of the burst",
+    )
