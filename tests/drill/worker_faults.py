@@ -89,6 +89,9 @@ AMID_COMMANDS = (
 
 BEFORE, DURING = -0.7, 0.4
 
+PREPARING = -2.0
+"""Seconds from the slot to a moment at which the beats and the workers are preparing the burst."""
+
 
 def _fault_around_burst(name: str, inject: Injection, offset: float, bound: Bound = _REPEATED) -> Fault:
     name, inject = f"burst: {name}", injections.beside_another_worker(situations.around_burst(inject, offset))
@@ -105,5 +108,8 @@ AROUND_BURSTS = (
     _fault_around_burst("leader killed", injections.kill_leader, BEFORE, Bound(worst=10)),
     _fault_around_burst("Redis emptied", injections.empty_redis, BEFORE, Bound(worst=10)),
     _fault_around_burst("PostgreSQL gone", injections.stop_database, DURING, _UNHARMED),
+    _fault_around_burst("2 s before, leader killed", injections.kill_leader, PREPARING, Bound(worst=10)),
+    _fault_around_burst("2 s before, worker killed", injections.kill_worker, PREPARING),
+    _fault_around_burst("2 s before, PostgreSQL gone", injections.stop_database, PREPARING, _UNHARMED),
 )
 """With 4,000 calls on two workers."""
