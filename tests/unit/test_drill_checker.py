@@ -25,6 +25,11 @@ def judge(slots, rows, starts, faults=()):
 
 VALID = {
     "on time": ([slot(50)], [row(50)], [start(50.01)]),
+    "prepared early, and recorded as fired and published exactly at the slot": (
+        [slot(50)],
+        [row(50, fired_at=at(50), published_at=at(50), started_at=at(50))],
+        [start(50)],
+    ),
     "as late as allowed": ([slot(50)], [row(50)], [start(60)]),
     "earlier by less than the tolerance": ([slot(50)], [row(50)], [start(49.96)]),
     "a past slot, started right after the answer to its creation": ([slot(10, due=50)], [row(10)], [start(51)]),
