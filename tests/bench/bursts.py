@@ -3,7 +3,6 @@
 Also a backlog that a worker finds when it starts: the runs that it records per second.
 """
 
-import time
 from datetime import datetime, timedelta
 
 from app import clock
@@ -62,15 +61,16 @@ def measure(
         load.warm_up(target)
         if is_new:
             load.set_duration(None)
-        slot = minute_ahead(count) if is_daily else slot_ahead(count)
+        slot = load.burst_slot(count)
+        if is_daily:
+            slot = (slot + timedelta(seconds=59)).replace(second=0)
         load.fill([slot] * count, target=target)
         if is_daily:
             load.make_daily(slot)
-        load.wait_until_synced(before=slot)
-        time.sleep(max(0.0, (slot - clock.now()).total_seconds() - usage.LEAD))
-        meter = usage.Meter(usage.punctual())
+        load.wait_until_set_up(slot)
+        meter = usage.BurstMeter(slot)
         load.wait_for("succeeded", count, since=slot, within=usage.LEAD + 60 + count / 100, target=target)
-        costs = usage.by_kind(name, meter.used())
+        costs = meter.per_run(name, count)
         runs = load.delays_after_slot(slot, target)
     # a run that was claimed before the beat had recorded its sending has no such timestamp
     last = {

@@ -15,7 +15,6 @@ from pathlib import Path
 import psutil
 
 from bench import defaults_worker, environment, http, load, scale
-from bench.bursts import slot_ahead
 from bench.figures import Figure
 from bench.receiver import HOSTS
 
@@ -37,7 +36,7 @@ class Row:
 
     def __init__(self, name: str, count: int, folder: Path, receiver: http.Receiver) -> None:
         self.name, self.folder, self.receiver = name, folder, receiver
-        self.slot = slot_ahead(count)
+        self.slot = load.burst_slot(count)
         [self.worker] = [each for each in psutil.Process().children() if "workers.main:celery_app" in each.cmdline()]
         self.idle_processes = len(self.worker.children(recursive=True))
         self.figures: list[Figure] = []
@@ -111,6 +110,7 @@ def _work(name: str, count: int, target: str, seconds: int) -> list[Figure]:
         command = {"argv": ["sh", "-c", f'date +%s.%N >>"$0"; sleep {seconds}', file]}
         kwargs = command if target == "shell.run" else {"file": file, "seconds": seconds}
         load.fill([row.slot] * count, target=target, kwargs=kwargs)
+        load.wait_until_set_up(row.slot)
         row.add("last start", row.last_start("work", count, row.slot))
         load.wait_for("succeeded", count, since=row.slot, within=300, target=target)
         ended = time.monotonic()
@@ -130,9 +130,10 @@ def own_python() -> list[Figure]:
         venv.create(row.folder / "venv", symlinks=True)
         (row.folder / "jobs.py").write_text(OWN_FUNCTION)
         python = str(row.folder / "venv/bin/python")
-        slot = slot_ahead(count)
+        slot = load.burst_slot(count)
         kwargs = {"argv": [python], "cwd": str(row.folder), "call": {"function": "jobs:note"}}
         load.fill([slot] * count, target="shell.run", kwargs=kwargs)
+        load.wait_until_set_up(slot)
         row.add("last start", row.last_start("work", count, slot))
         load.wait_for("succeeded", count, since=slot, within=300, target="shell.run")
         used = statistics.median(map(float, (row.folder / "cpu").read_text().split()))
@@ -148,7 +149,7 @@ def _hanging(count: int, hosts: int, after: int) -> list[Figure]:
             row.calls(scale.count(count) // hosts, row.slot, host, HANGING)
         later = row.slot + timedelta(seconds=scale.seconds(after))
         row.calls(20, later, HOSTS[0], "/100/0")
-        load.wait_until_synced(before=row.slot)
+        load.wait_until_set_up(row.slot)
         row.add(f"20 healthy, {after} s later", row.last_arrival(20, later))
     return row.figures
 
@@ -157,7 +158,7 @@ def _answered(status: int, state: str) -> list[Figure]:
     count = scale.count(10_000)
     with _row(f"10,000 calls answered with {status}", count) as row:
         row.calls(count, row.slot, HOSTS[0], f"/100/0/{status}")
-        load.wait_until_synced(before=row.slot)
+        load.wait_until_set_up(row.slot)
         row.add("last arrival", row.last_arrival(count, row.slot, state))
     return row.figures
 
@@ -168,6 +169,7 @@ def waiting() -> list[Figure]:
     with _row("2,000 waiting calls", count) as row:
         for host in HOSTS[:8]:
             row.calls(count // 8, row.slot, host, HANGING)
+        load.wait_until_set_up(row.slot)
         load.wait_for("running", count, since=row.slot, within=60, target=http.TARGET)
         start, seconds = load.scalar("SELECT CAST(pg_current_wal_lsn() AS text)"), scale.seconds(15)
         time.sleep(seconds)

@@ -57,6 +57,10 @@ def cpu_name(work: str, kind: str) -> str:
     return f"{work}: CPU, {kind}"
 
 
+def cost_name(work: str) -> str:
+    return f"{work}: processor, all"
+
+
 def cancelled_name(benchmark: str) -> str:
     return f"{benchmark}: cancelled statements"
 

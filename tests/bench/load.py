@@ -29,6 +29,15 @@ OWN_RUNS = "scheduled_for >= :since AND target = :target"
 CHANGING_COLUMNS = ("id", "bucket", "name", "schedule", "next_run_at", "synced_version")
 """The columns in which copies of a task differ."""
 
+QUIET_TIME = timedelta(seconds=6)
+"""The time before the slot of a burst by which its set-up must have ended."""
+
+CHECK_WAIT = timedelta(seconds=7)
+"""The time until the next check for obstacles, which comes every 5 s, with a margin."""
+
+SET_UP_PER_SECOND = 1_500
+"""The tasks that two slow cores create, sync and check per second."""
+
 BEAT = "celery -A beat.main:celery_app beat"
 WORKER = "celery -A workers.main:celery_app worker --concurrency=2"
 
@@ -128,12 +137,38 @@ def make_daily(slot: datetime) -> None:
         connection.execute("UPDATE tasks SET schedule = %s WHERE schedule = %s", values)
 
 
+def burst_slot(count: int) -> datetime:
+    """Wait for the beats' first check for obstacles. Return a whole second that leaves time to set up `count` tasks."""
+    if scale.is_tiny():
+        return (clock.now() + QUIET_TIME).replace(microsecond=0)
+    wait_until_checked()
+    set_up = CHECK_WAIT + timedelta(seconds=count / SET_UP_PER_SECOND)
+    return (clock.now() + set_up + QUIET_TIME + timedelta(seconds=0.5)).replace(microsecond=0)
+
+
+def wait_until_set_up(slot: datetime) -> None:
+    """Wait until the tasks of a burst are synced and checked. Raise NotReached if less than QUIET_TIME is left.
+
+    A tiny run waits only for the sync, because new beats make their first check after 15 s.
+    """
+    wait_until_synced(before=slot)
+    if scale.is_tiny():
+        return
+    wait_until_checked()
+    seconds_left = (slot - clock.now()).total_seconds()
+    message = f"the set-up ended {seconds_left:.1f} s before the slot"
+    if seconds_left < QUIET_TIME.total_seconds():
+        raise NotReached(f"{message}, but must end {QUIET_TIME.seconds} s before it; lower SET_UP_PER_SECOND")
+    print(message, file=sys.stderr, flush=True)
+
+
 def wait_until_checked() -> None:
-    """Wait until new beats have begun to check tasks for obstacles. That first check is no cost of a burst."""
+    """Wait until the beats have checked all tasks for obstacles."""
     environment.wait(
-        lambda: not scalar("SELECT count(*) FROM unchecked_tasks") and scalar("SELECT count(*) FROM survey"),
+        lambda: scalar("SELECT EXISTS (SELECT FROM survey) AND NOT EXISTS (SELECT FROM unchecked_tasks)"),
         within=60,
         missing=lambda: "no beat had checked the tasks for obstacles",
+        max_pause=0.5,
     )
 
 

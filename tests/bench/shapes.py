@@ -6,7 +6,7 @@ The manual reads these names too, so this module imports nothing of the product.
 from dataclasses import dataclass, field
 from typing import Any
 
-from bench import scale
+from bench import figures, scale
 from bench.figures import PUNCTUAL, Figure
 
 LIMIT = "never-reached"
@@ -44,7 +44,7 @@ class Shape:
 
     @property
     def processor_name(self) -> str:
-        return f"{self.name}: processor, all"
+        return figures.cost_name(self.name)
 
     def delays(self) -> list[float]:
         """Return the seconds from the first slot to each one, in whole milliseconds like the API's."""
