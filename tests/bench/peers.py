@@ -5,6 +5,7 @@ waits, so that its processor time can be read.
 """
 
 import json
+import math
 import os
 import shutil
 import subprocess
@@ -24,7 +25,7 @@ from sqlalchemy import make_url
 from app import machine
 from bench import environment, history, http, scale, shapes, usage
 from bench.environment import NotReached
-from bench.figures import PG_BOSS, Figure
+from bench.figures import PG_BOSS, Figure, round_lines
 from bench.receiver import HOSTS
 from bench.shapes import Shape
 
@@ -34,21 +35,53 @@ CONNECTIONS = 1_000
 """As many as a worker with default settings opens to one host."""
 
 ENCRYPTED_CONNECTIONS = 500
-"""For all hosts together. With more, the handshakes make the peers slower."""
+"""For all hosts together. pg-boss also runs with as many as Punctual has opened, if those are more."""
 
 TIMEOUT = 300.0
 
 
 def compare(shape: Shape, *variants: Shape) -> list[Figure]:
-    """Measure a shape beside pg-boss. Its figures also count for the variants, which it does not run."""
-    others = pg_boss(shape)
-    figures = []
+    """Measure a shape beside pg-boss's fastest run, which also counts for the variants."""
+    figures = http.burst(shape)
+    for variant in variants:
+        history.reset()
+        figures += http.burst(variant)
+    runs = []
+    for connections in connection_limits(shape, figures):
+        environment.clean()  # so that PostgreSQL does not vacuum Punctual's tables meanwhile
+        run = pg_boss(shape, connections)
+        print(f"at most {connections} connections per host:", *round_lines(run), sep="\n    ", file=sys.stderr)
+        runs.append(run)
+    others = fastest(shape, runs)
     for each in (shape, *variants):
-        if each is not shape:  # pg-boss has its own tables
-            history.reset()
-        figures += http.burst(each)
         figures += [replace(figure, name=figure.name.replace(shape.name, each.name)) for figure in others]
     return figures
+
+
+def connection_limits(shape: Shape, own: Sequence[Figure]) -> list[int]:
+    """Return the connections per host for each run of pg-boss: its usual number, and Punctual's if that is higher."""
+    usual = _usual_connections(shape)
+    if not shape.is_encrypted:
+        return [usual]
+    opened = math.ceil(_value(own, shape.connections_name) / shape.hosts)
+    if opened <= usual:
+        return [usual]
+    return [usual, opened]
+
+
+def fastest(shape: Shape, runs: Sequence[list[Figure]]) -> list[Figure]:
+    return min(runs, key=lambda run: _value(run, shape.arrival_name))
+
+
+def _value(figures: Sequence[Figure], name: str) -> float:
+    [value] = [figure.value for figure in figures if figure.name == name]
+    return value
+
+
+def _usual_connections(shape: Shape) -> int:
+    if shape.is_encrypted:
+        return ENCRYPTED_CONNECTIONS // shape.hosts
+    return CONNECTIONS
 
 
 instant = partial(compare, shapes.INSTANT, shapes.LIMITED)
@@ -66,8 +99,8 @@ def bare(shape: Shape = shapes.INSTANT) -> list[Figure]:
     return _burst("bare pycurl", shape, [sys.executable, "-m", "bench.bare_client"], processes=2, servers={})
 
 
-def pg_boss(shape: Shape = shapes.INSTANT) -> list[Figure]:
-    return _burst_in_node(PG_BOSS, shape, "pg_boss.mjs", schema="pgboss")
+def pg_boss(shape: Shape = shapes.INSTANT, connections: int | None = None) -> list[Figure]:
+    return _burst_in_node(PG_BOSS, shape, "pg_boss.mjs", schema="pgboss", connections=connections)
 
 
 def pg_boss_at_slot() -> list[Figure]:
@@ -78,7 +111,9 @@ def graphile_worker(shape: Shape = shapes.INSTANT) -> list[Figure]:
     return _burst_in_node("graphile-worker", shape, "graphile_worker.mjs", schema="graphile_worker")
 
 
-def _burst_in_node(system: str, shape: Shape, program: str, *options: str, schema: str) -> list[Figure]:
+def _burst_in_node(
+    system: str, shape: Shape, program: str, *options: str, schema: str, connections: int | None = None
+) -> list[Figure]:
     if not (shutil.which("node") and shutil.which("npm")):
         raise NotReached(f"{system} needs Node.js 20 or later, and npm")
     install = ["npm", "install", "--no-package-lock", "--no-audit", "--ignore-scripts"]
@@ -88,21 +123,29 @@ def _burst_in_node(system: str, shape: Shape, program: str, *options: str, schem
     servers = {"PostgreSQL": usage.postgresql()}
     with environment.connection() as database:
         try:
-            return _burst(system, shape, ["node", str(NODE_PEERS / program), *options], processes=1, servers=servers)
+            command = ["node", str(NODE_PEERS / program), *options]
+            return _burst(system, shape, command, processes=1, servers=servers, connections=connections)
         finally:
             database.execute(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
 
 
 def _burst(
-    system: str, shape: Shape, command: Sequence[str], *, processes: int, servers: dict[str, list[psutil.Process]]
+    system: str,
+    shape: Shape,
+    command: Sequence[str],
+    *,
+    processes: int,
+    servers: dict[str, list[psutil.Process]],
+    connections: int | None = None,
 ) -> list[Figure]:
+    """Measure a program. `connections` is the limit of each process for each host."""
     machine.allow_many_files()
     database = make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql").render_as_string(hide_password=False)
     with http.receiving(shape) as receiver, ExitStack() as stack:
         next_call = receiver.calls(http.QUICK, HOSTS[: shape.hosts])
         calls = [next_call() | {"delay": delay} for delay in shape.delays()]
         slot = time.time() + 6 + len(calls) / 10_000  # time to start, and to store the jobs
-        connections = ENCRYPTED_CONNECTIONS // shape.hosts if shape.is_encrypted else CONNECTIONS // processes
+        connections = connections or _usual_connections(shape) // processes
         work = {"slot": slot, "connections": connections, "database": database, "certificate": receiver.certificate}
         clients = [
             stack.enter_context(_running(command, work | {"calls": calls[number::processes]}))

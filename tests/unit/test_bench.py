@@ -4,7 +4,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import chart, environment, figures, history, usage
+from bench import chart, environment, figures, history, peers, shapes, usage
 from bench.__main__ import main
 from bench.catalog import AGED, BENCHMARKS, GROUPS, HEADLINE, selected
 from bench.figures import STOCK, Figure, Row
@@ -149,3 +149,16 @@ def test_a_wrong_use_of_an_aged_database_is_rejected(words, message, monkeypatch
 
 def test_each_benchmark_that_supports_an_aged_database_exists():
     assert {*HEADLINE, "http-burst"} <= AGED <= BENCHMARKS.keys()
+
+
+@pytest.mark.parametrize(("opened", "limits"), [(100, [10]), (500, [10]), (2_030, [10, 41])])
+def test_pg_boss_also_runs_with_at_least_as_many_connections_as_punctual_opened(opened, limits):
+    own = [Figure(name=shapes.HTTPS_50.connections_name, value=opened, unit=figures.CONNECTIONS)]
+    assert peers.connection_limits(shapes.HTTPS_50, own) == limits
+
+
+def test_all_figures_of_pg_boss_come_from_its_faster_run():
+    shape = shapes.HTTPS_50
+    slow = [Figure(name=shape.connections_name, value=500, unit=figures.CONNECTIONS), shape.last_arrival(3.0)]
+    fast = [Figure(name=shape.connections_name, value=2_000, unit=figures.CONNECTIONS), shape.last_arrival(2.5)]
+    assert peers.fastest(shape, [slow, fast]) == peers.fastest(shape, [fast, slow]) == fast

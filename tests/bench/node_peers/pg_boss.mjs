@@ -5,14 +5,17 @@
 // creates them while it fetches, as a scheduler must.
 import { setTimeout as sleep } from "node:timers/promises";
 import PgBoss from "pg-boss";
-import { call, calls, database, dueAt, waitForSlot } from "./work.mjs";
+import { call, calls, connections, database, dueAt, waitForSlot } from "./work.mjs";
 
 const QUEUE = "calls";
-const FETCHERS = 4;
 const BATCH_SIZE = 500;
 const INSERT_SIZE = 1000;
 
-const boss = new PgBoss(database);
+// A fetcher has no call in flight while it completes and fetches, so two more keep all connections busy.
+const hosts = new Set(calls.map((data) => new URL(data.url).host)).size;
+const fetchers = Math.max(4, Math.ceil((connections * hosts) / BATCH_SIZE) + 2);
+
+const boss = new PgBoss({ connectionString: database, max: Math.max(10, fetchers) });
 let completed = 0;
 
 async function fetcher() {
@@ -40,5 +43,5 @@ await boss.start();
 await boss.createQueue(QUEUE);
 if (!createsAtSlot) await create(calls.length);
 await waitForSlot();
-await Promise.all([createsAtSlot && create(INSERT_SIZE), ...Array.from({ length: FETCHERS }, fetcher)]);
+await Promise.all([createsAtSlot && create(INSERT_SIZE), ...Array.from({ length: fetchers }, fetcher)]);
 console.log("done");
