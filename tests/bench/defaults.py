@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 
-from bench import defaults_worker, environment, http, load, scale
+from bench import defaults_worker, environment, http, load, scale, usage
 from bench.figures import Figure
 from bench.receiver import HOSTS
 
@@ -64,7 +64,10 @@ class Row:
             within=300,
             missing=lambda: f"not all runs of {name} had started",
         )
-        return max(map(float, file.read_text().split())) - slot.timestamp()
+        delays = [float(start) - slot.timestamp() for start in file.read_text().split()]
+        if min(delays) < 0:
+            raise environment.NotReached(f"a run of {name} started {-min(delays):.3f} s before its slot")
+        return max(delays)
 
     def calls(self, count: int, slot: datetime, host: str, path: str) -> None:
         load.fill([slot] * count, target=http.TARGET, kwargs={"method": "POST", "url": self.receiver.url(host) + path})
@@ -120,6 +123,20 @@ def _work(name: str, count: int, target: str, seconds: int) -> list[Figure]:
             missing=lambda: "the worker had not shrunk",
         )
         row.add("idle size after", time.monotonic() - ended)
+    return row.figures
+
+
+def short_commands() -> list[Figure]:
+    """Measure commands that only record their start, and the CPU time of their burst."""
+    count = scale.pick(300, tiny=2)
+    with _row("300 short commands", count) as row:
+        argv = ["sh", "-c", 'date +%s.%N >>"$0"', str(row.folder / "work")]
+        load.fill([row.slot] * count, target="shell.run", kwargs={"argv": argv})
+        load.wait_until_set_up(row.slot)
+        meter = usage.BurstMeter(row.slot)
+        row.add("last start", row.last_start("work", count, row.slot))
+        load.wait_for("succeeded", count, since=row.slot, within=60, target="shell.run")
+        row.figures += meter.per_run(row.name, count)
     return row.figures
 
 

@@ -86,12 +86,17 @@ def is_rebuilt() -> bool:
 
 
 def register(
-    slots: Sequence[datetime], target: str = TARGET, kwargs: Mapping[str, Any] | None = None, **fields: Any
+    slots: Sequence[datetime],
+    target: str = TARGET,
+    kwargs: Mapping[str, Any] | None = None,
+    *,
+    every: int | None = None,
+    **fields: Any,
 ) -> list[UUID]:
-    """Create a one-time task for each slot with the API's use case."""
+    """Create a task for each slot with the API's use case. With `every`, it recurs after so many seconds."""
     schema = schemas.TaskSchema()
     body = {"target": target, "kwargs": dict(kwargs or {}), **fields}
-    bodies = [body | {"schedule": {"type": "once", "at": slot.isoformat()}} for slot in slots]
+    bodies = [body | {"schedule": _schedule(slot, every)} for slot in slots]
     with db.transaction() as session:
         db.set_time_limit(session, db.BULK_LIMIT)
         created = lifecycle.create_many(session, clock.now(), [schema.load(body) for body in bodies])
@@ -103,6 +108,7 @@ def fill(
     *,
     synced: bool = False,
     own_kwargs: Callable[[], Mapping[str, Any]] | None = None,
+    every: int | None = None,
     **options: Any,
 ) -> None:
     """Create a task for each slot like `register`: the first one with the use case, the others as copies of its row.
@@ -113,7 +119,7 @@ def fill(
     changing = (*CHANGING_COLUMNS, "kwargs") if own_kwargs else CHANGING_COLUMNS
     if own_kwargs:
         options["kwargs"] = own_kwargs()
-    (first,) = register(slots[:1], **options)
+    (first,) = register(slots[:1], every=every, **options)
     names = ", ".join(f'"{column.name}"' for column in Task.__table__.columns)  # `limit` is a word of SQL
     values = ", ".join(f"{'c' if c.name in changing else 't'}.{c.name}" for c in Task.__table__.columns)
     with environment.connection() as connection, connection.transaction(), connection.cursor() as cursor:
@@ -122,7 +128,8 @@ def fill(
         with cursor.copy("COPY copies FROM STDIN") as copy:
             for slot in slots[1:]:
                 task_id = uuid4()
-                row = (task_id, columns.bucket(task_id), f"bench-{task_id.hex}", _once(slot), slot, int(synced))
+                schedule = _stored_schedule(slot, every)
+                row = (task_id, columns.bucket(task_id), f"bench-{task_id.hex}", schedule, slot, int(synced))
                 copy.write_row((*row, json.dumps(own_kwargs()) if own_kwargs else None))
         cursor.execute(f"INSERT INTO tasks ({names}) SELECT {values} FROM copies c, tasks t WHERE t.id = %s", [first])
     for bucket in range(settings.load().PUNCTUAL_BUCKETS):
@@ -133,7 +140,7 @@ def make_daily(slot: datetime) -> None:
     """Give the one-time tasks of this whole minute a cron expression instead."""
     schedule = upcoming.parse({"type": "cron", "expression": f"{slot.minute} {slot.hour} * * *"}, slot)
     with environment.connection() as connection:
-        values = json.dumps(schedules.dump(schedule)), _once(slot)
+        values = json.dumps(schedules.dump(schedule)), _stored_schedule(slot, None)
         connection.execute("UPDATE tasks SET schedule = %s WHERE schedule = %s", values)
 
 
@@ -238,10 +245,16 @@ def warm_up(target: str = TARGET) -> None:
     print(f"{target} takes {_duration(target) * 1000:.1f} ms", file=sys.stderr, flush=True)
 
 
+def _schedule(slot: datetime, every: int | None) -> dict[str, Any]:
+    if every:
+        return {"type": "interval", "every": every, "anchor": slot.isoformat()}
+    return {"type": "once", "at": slot.isoformat()}
+
+
 @functools.lru_cache(maxsize=1)
-def _once(slot: datetime) -> str:
+def _stored_schedule(slot: datetime, every: int | None) -> str:
     """Return the schedule as JSON, as a task's row holds it."""
-    return json.dumps(schedules.dump(upcoming.parse({"type": "once", "at": slot.isoformat()}, slot)))
+    return json.dumps(schedules.dump(upcoming.parse(_schedule(slot, every), slot)))
 
 
 def set_duration(duration: timedelta | None) -> None:

@@ -142,7 +142,7 @@ def _burst(
     machine.allow_many_files()
     database = make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql").render_as_string(hide_password=False)
     with http.receiving(shape) as receiver, ExitStack() as stack:
-        next_call = receiver.calls(http.QUICK, HOSTS[: shape.hosts])
+        next_call = receiver.calls(shape.path, HOSTS[: shape.hosts])
         calls = [next_call() | {"delay": delay} for delay in shape.delays()]
         slot = time.time() + 6 + len(calls) / 10_000  # time to start, and to store the jobs
         connections = connections or _usual_connections(shape) // processes

@@ -3,7 +3,7 @@
 The manual reads these names too, so this module imports nothing of the product.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from bench import figures, scale
@@ -22,6 +22,10 @@ class Shape:
     fields: dict[str, Any] = field(default_factory=dict)
     """Further fields of each task."""
     hosts: int = 1
+    answer_ms: int = 100
+    """Milliseconds after which the receiver responds."""
+    every: int | None = None
+    """Seconds between the slots of recurring tasks."""
     is_encrypted: bool = False
     has_http2: bool = False
     """Whether the receiver supports HTTP/2, and `PUNCTUAL_HTTP2` is on."""
@@ -32,7 +36,11 @@ class Shape:
     @property
     def name(self) -> str:
         scheme = "HTTPS" if self.is_encrypted else "HTTP"
-        return f"{self.count:,} {scheme} calls of 100 ms{self.remark}"
+        return f"{self.count:,} {scheme} calls of {self.answer_ms} ms{self.remark}"
+
+    @property
+    def path(self) -> str:
+        return f"/{self.answer_ms:03}/0"
 
     @property
     def arrival_name(self) -> str:
@@ -69,6 +77,11 @@ HTTP2 = Shape(is_encrypted=True, has_http2=True, remark=" to one host, HTTP/2")
 HTTPS_50 = Shape(is_encrypted=True, hosts=50, remark=" to 50 hosts")
 HTTP2_50 = Shape(is_encrypted=True, hosts=50, has_http2=True, remark=" to 50 hosts, HTTP/2")
 REDIS_50 = Shape(is_encrypted=True, hosts=50, has_redis_broker=True, remark=" to 50 hosts, through Redis")
+RECURRING_50 = replace(HTTPS_50, every=86_400, remark=" to 50 hosts, recurring")
+SMALL_50 = replace(HTTPS_50, count=500)
+LARGE_50 = replace(HTTPS_50, count=50_000)
+QUICK_50 = replace(HTTPS_50, answer_ms=30)
+LIMITED_50 = replace(HTTPS_50, fields={"limit": LIMIT}, remark=" to 50 hosts, limited")
 
 SINGLE_RUN_DELAY = "10 runs/s: lateness p50"
 RUN_COST_RATIO = "10 runs/s: CPU per run, against stock Celery"
