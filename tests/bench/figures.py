@@ -114,7 +114,7 @@ def _comparisons(measured: Sequence[Row]) -> list[str]:
     own = {row.name: row for row in measured if row.system == PUNCTUAL}
     lines = []
     for row in measured:
-        if row.system in {PUNCTUAL, STOCK} or row.unit in {CONNECTIONS, CPU_SECONDS}:
+        if row.system in {PUNCTUAL, STOCK} or row.unit in {CONNECTIONS, CPU_SECONDS, "MB", ""} or row.is_rate:
             continue
         if row.name in own and row.median > 0:
             median, worst = own[row.name].median / row.median, own[row.name].worst / row.median

@@ -4,7 +4,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import chart, environment, figures, history, peers, shapes, usage
+from bench import chart, commits, environment, figures, history, peers, shapes, usage
 from bench.__main__ import main
 from bench.catalog import AGED, BENCHMARKS, GROUPS, HEADLINE, selected
 from bench.figures import STOCK, Figure, Row
@@ -162,3 +162,21 @@ def test_all_figures_of_pg_boss_come_from_its_faster_run():
     slow = [Figure(name=shape.connections_name, value=500, unit=figures.CONNECTIONS), shape.last_arrival(3.0)]
     fast = [Figure(name=shape.connections_name, value=2_000, unit=figures.CONNECTIONS), shape.last_arrival(2.5)]
     assert peers.fastest(shape, [slow, fast]) == peers.fastest(shape, [fast, slow]) == fast
+
+
+def test_a_comparison_alternates_the_commits_and_has_rows_for_both(saved, monkeypatch, capsys):
+    order = []
+
+    def measure(code, _arguments):
+        seconds = 1.0 if code == environment.ROOT else 4.0
+        order.append(seconds)
+        return [Figure(name="delay", value=seconds, unit="s"), Figure(name="delay", value=9, unit="s", system=STOCK)]
+
+    monkeypatch.setattr(commits, "extract", lambda _commit, folder: folder)
+    monkeypatch.setattr(commits, "measure", measure)
+    monkeypatch.setattr("sys.argv", ["bench", "soon", "--rounds=2", "--against=abc", f"--json={saved}"])
+    assert main() == 0
+    assert order == [4.0, 1.0, 1.0, 4.0]
+    rows = figures.rows(commits.read(saved))
+    assert {row.system: row.values for row in rows} == {"abc": [4.0, 4.0], "punctual": [1.0, 1.0], STOCK: [9, 9]}
+    assert "Punctual takes 0.25 times as long as abc" in capsys.readouterr().out
