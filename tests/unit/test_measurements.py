@@ -13,7 +13,7 @@ from manual.measured.lookup import Lookup
 
 from bench import __main__ as bench
 from bench import catalog, environment, saved, scale, shapes
-from bench.figures import Figure
+from bench.figures import PG_BOSS, PUNCTUAL, Figure
 from drill import __main__ as drill
 from drill import checker, runner, scenarios, shortage_faults
 from drill.faults import Bound
@@ -162,6 +162,20 @@ def test_the_cost_of_a_burst_is_shown_in_cpu_seconds_per_thousand_requests():
     assert "50,000 requests need 65 CPU seconds, or at least 7 such cores" in unwrapped(RELIABILITY)
 
 
+def test_the_ratio_of_a_burst_is_shown_beside_its_connections_and_cpu_time():
+    shape = shapes.HTTPS_50
+    measured = []
+    for system, seconds, connections, cost in ((PUNCTUAL, 1.5, 2_000, 600), (PG_BOSS, 3.0, 500, 260)):
+        measured += [
+            shape.last_arrival(seconds, system),
+            Figure(name=shape.connections_name, value=connections, unit="connections", system=system),
+            Figure(name=shape.processor_name, value=cost, unit="µs", system=system),
+        ]
+    saved.save("peers-https-50", measured, 1)
+    assert "| RabbitMQ | 0.50 | 2,000 | 500 | 600 µs | 260 µs |" in pages.render(RELIABILITY)
+    assert "0.26 CPU seconds per 1,000 requests, and opened 500 connections; Punctual opened 2,000" in unwrapped(README)
+
+
 def test_the_cost_of_a_single_run_is_shown_beside_stock_celery():
     save_rounds("steady-cost", [1.0, 3.0])
     assert "| stock Celery | 2.0 s | 2.0 s | 2.0 s | 2.0 s | 2.0 s |\n" in pages.render(RELIABILITY)
@@ -243,7 +257,7 @@ def test_only_the_figures_of_the_manual_are_saved(run_bench, monkeypatch, capsys
     saved.save("daily", [Figure(name=name, value=1.0, unit="s") for name in (performance.DAILY, "other")], 1)
     for name, result in store.load(store.BENCH).items():
         assert result["figures"]
-        assert {(entry["name"], entry["system"]) for entry in result["figures"]} == pages.shown_figures(name)
+        assert {(entry["name"], entry["system"]) for entry in result["figures"]} <= pages.shown_figures(name)
 
 
 def test_a_long_benchmark_has_only_its_own_number_of_rounds(run_bench, monkeypatch):

@@ -1,5 +1,6 @@
 """Finds the saved figures of benchmarks for one part of a page."""
 
+import itertools
 import math
 from collections import defaultdict
 
@@ -25,6 +26,12 @@ class Lookup:
     def has(self, benchmark):
         """Return whether a benchmark has a result. Otherwise its entries are placeholders, which no page may show."""
         return benchmark in self.results
+
+    def has_figures(self, benchmark, names, systems):
+        """Return whether a result has these figures, which older results lack. New results must have them."""
+        wanted = set(itertools.product(names, systems))
+        self.used[benchmark] |= wanted
+        return all(self._find(benchmark, name, system) for name, system in wanted)
 
     def entry(self, benchmark, name, system=PUNCTUAL):
         self.used[benchmark].add((name, system))

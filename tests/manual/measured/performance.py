@@ -3,13 +3,24 @@
 from dataclasses import dataclass
 
 from bench import shapes
-from bench.figures import APSCHEDULER, PG_BOSS, STOCK
+from bench.figures import APSCHEDULER, PG_BOSS, PUNCTUAL, STOCK
 from manual import markdown
 from manual.measured import wording
 
 PEER_NAMES = {PG_BOSS: PG_BOSS, STOCK: "stock Celery", APSCHEDULER: APSCHEDULER}
 
 HEADINGS = ("workload", "Punctual", "compared with", "broker", "benchmark")
+
+BURSTS = {"peers-https-50": shapes.HTTPS_50, "peers-https-50-redis": shapes.REDIS_50}
+
+BURST_HEADINGS = (
+    "HTTPS burst with",
+    f"time, relative to {PG_BOSS}",
+    "connections",
+    f"connections of {PG_BOSS}",
+    "CPU time per request",
+    f"CPU time of {PG_BOSS}",
+)
 
 DAILY = "10,000 daily tasks: last started"
 
@@ -41,8 +52,7 @@ def _burst(benchmark, shape):
 SCHEDULERS = (Peer(STOCK, "stock-daily", DAILY), Peer(APSCHEDULER, "apscheduler-daily", DAILY))
 
 ROWS = (
-    _burst("peers-https-50", shapes.HTTPS_50),
-    _burst("peers-https-50-redis", shapes.REDIS_50),
+    *(_burst(benchmark, shape) for benchmark, shape in BURSTS.items()),
     Row("10,000 daily no-op functions", "daily", DAILY, SCHEDULERS),
     Row("100 functions that wait 8 s", "defaults-functions", "100 functions of 8 s: last start"),
     Row("their worker's memory", "defaults-functions", "100 functions of 8 s: worker's memory", is_delay=False),
@@ -62,7 +72,20 @@ def headline(saved):
         f" requests. These are the medians of {result['rounds']} rounds with {result['broker']}; the worst round took"
         f" {saved.worst(benchmark, name)}.{_other_broker(saved, result['release'])}"
         f" The {PG_BOSS} job queue took {peer_median}, and {peer_worst} in its worst round."
+        f"{_resources(saved, benchmark, shape)}"
     )
+
+
+def _resources(saved, benchmark, shape):
+    if not _has_resources(saved, benchmark, shape):
+        return ""
+    own, peer = (saved.count(benchmark, shape.connections_name, system) for system in (PUNCTUAL, PG_BOSS))
+    cost = wording.number(saved.cpu_per_thousand(benchmark, shape, PG_BOSS))
+    return f" It used {cost} CPU seconds per 1,000 requests, and opened {peer} connections; Punctual opened {own}."
+
+
+def _has_resources(saved, benchmark, shape):
+    return saved.has_figures(benchmark, (shape.connections_name, shape.processor_name), (PUNCTUAL, PG_BOSS))
 
 
 def _other_broker(saved, release):
@@ -85,9 +108,25 @@ def table(saved):
         if saved.has(row.benchmark):
             lines.append(cells)
             results.append(saved.result(row.benchmark))
+    bursts = _burst_table(saved)
     if not results:
         return "Not measured yet. Run `script/bench headline --save`."
-    return f"{wording.table(HEADINGS, lines, results)}\n\n{wording.origin(results)}."
+    return "\n\n".join([wording.table(HEADINGS, lines, results), *bursts, f"{wording.origin(results)}."])
+
+
+def _burst_table(saved):
+    """Return a list with the table of the HTTPS bursts' ratios and resources, or an empty one without results."""
+    lines = []
+    for benchmark, shape in BURSTS.items():
+        if not _has_resources(saved, benchmark, shape):
+            continue
+        ratio = saved.median(benchmark, shape.arrival_name) / saved.median(benchmark, shape.arrival_name, PG_BOSS)
+        connections = [saved.count(benchmark, shape.connections_name, system) for system in (PUNCTUAL, PG_BOSS)]
+        costs = [saved.text(benchmark, shape.processor_name, system) for system in (PUNCTUAL, PG_BOSS)]
+        lines.append([saved.result(benchmark)["broker"], f"{ratio:.2f}", *connections, *costs])
+    if not lines:
+        return []
+    return [markdown.table(BURST_HEADINGS, lines)]
 
 
 def _cells(saved, row):
