@@ -50,8 +50,9 @@ def read(path: Path) -> list[Figure]:
     """Return the figures of a file that `--json` wrote."""
     measured = []
     for row in json.loads(path.read_text("utf-8")):
-        for value in row["values"]:
-            measured.append(Figure(name=row["name"], value=value, unit=row["unit"], system=row["system"]))
+        measured += [
+            Figure(name=row["name"], value=each, unit=row["unit"], system=row["system"]) for each in row["values"]
+        ]
     return measured
 
 

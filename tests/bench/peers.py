@@ -50,7 +50,8 @@ def compare(shape: Shape, *variants: Shape) -> list[Figure]:
     for connections in connection_limits(shape, figures):
         environment.clean()  # so that PostgreSQL does not vacuum Punctual's tables meanwhile
         run = pg_boss(shape, connections)
-        print(f"at most {connections} connections per host:", *round_lines(run), sep="\n    ", file=sys.stderr)
+        if not scale.is_tiny():
+            print(f"at most {connections} connections per host:", *round_lines(run), sep="\n    ", file=sys.stderr)
         runs.append(run)
     others = fastest(shape, runs)
     for each in (shape, *variants):
