@@ -147,7 +147,7 @@ def own_python() -> list[Figure]:
         venv.create(row.folder / "venv", symlinks=True)
         (row.folder / "jobs.py").write_text(OWN_FUNCTION)
         python = str(row.folder / "venv/bin/python")
-        slot = load.burst_slot(count)
+        slot = row.slot
         kwargs = {"argv": [python], "cwd": str(row.folder), "call": {"function": "jobs:note"}}
         load.fill([slot] * count, target="shell.run", kwargs=kwargs)
         load.wait_until_set_up(slot)
