@@ -29,6 +29,15 @@ OWN_RUNS = "scheduled_for >= :since AND target = :target"
 CHANGING_COLUMNS = ("id", "bucket", "name", "schedule", "next_run_at", "synced_version")
 """The columns in which copies of a task differ."""
 
+QUIET_TIME = timedelta(seconds=6)
+"""The time before the slot of a burst by which its set-up must have ended."""
+
+CHECK_WAIT = timedelta(seconds=7)
+"""The time until the next check for obstacles, which comes every 5 s, with a margin."""
+
+SET_UP_PER_SECOND = 1_500
+"""The tasks that two slow cores create, sync and check per second."""
+
 BEAT = "celery -A beat.main:celery_app beat"
 WORKER = "celery -A workers.main:celery_app worker --concurrency=2"
 
@@ -77,12 +86,17 @@ def is_rebuilt() -> bool:
 
 
 def register(
-    slots: Sequence[datetime], target: str = TARGET, kwargs: Mapping[str, Any] | None = None, **fields: Any
+    slots: Sequence[datetime],
+    target: str = TARGET,
+    kwargs: Mapping[str, Any] | None = None,
+    *,
+    every: int | None = None,
+    **fields: Any,
 ) -> list[UUID]:
-    """Create a one-time task for each slot with the API's use case."""
+    """Create a task for each slot with the API's use case. With `every`, it recurs after so many seconds."""
     schema = schemas.TaskSchema()
     body = {"target": target, "kwargs": dict(kwargs or {}), **fields}
-    bodies = [body | {"schedule": {"type": "once", "at": slot.isoformat()}} for slot in slots]
+    bodies = [body | {"schedule": _schedule(slot, every)} for slot in slots]
     with db.transaction() as session:
         db.set_time_limit(session, db.BULK_LIMIT)
         created = lifecycle.create_many(session, clock.now(), [schema.load(body) for body in bodies])
@@ -94,6 +108,7 @@ def fill(
     *,
     synced: bool = False,
     own_kwargs: Callable[[], Mapping[str, Any]] | None = None,
+    every: int | None = None,
     **options: Any,
 ) -> None:
     """Create a task for each slot like `register`: the first one with the use case, the others as copies of its row.
@@ -104,7 +119,7 @@ def fill(
     changing = (*CHANGING_COLUMNS, "kwargs") if own_kwargs else CHANGING_COLUMNS
     if own_kwargs:
         options["kwargs"] = own_kwargs()
-    (first,) = register(slots[:1], **options)
+    (first,) = register(slots[:1], every=every, **options)
     names = ", ".join(f'"{column.name}"' for column in Task.__table__.columns)  # `limit` is a word of SQL
     values = ", ".join(f"{'c' if c.name in changing else 't'}.{c.name}" for c in Task.__table__.columns)
     with environment.connection() as connection, connection.transaction(), connection.cursor() as cursor:
@@ -113,7 +128,8 @@ def fill(
         with cursor.copy("COPY copies FROM STDIN") as copy:
             for slot in slots[1:]:
                 task_id = uuid4()
-                row = (task_id, columns.bucket(task_id), f"bench-{task_id.hex}", _once(slot), slot, int(synced))
+                schedule = _stored_schedule(slot, every)
+                row = (task_id, columns.bucket(task_id), f"bench-{task_id.hex}", schedule, slot, int(synced))
                 copy.write_row((*row, json.dumps(own_kwargs()) if own_kwargs else None))
         cursor.execute(f"INSERT INTO tasks ({names}) SELECT {values} FROM copies c, tasks t WHERE t.id = %s", [first])
     for bucket in range(settings.load().PUNCTUAL_BUCKETS):
@@ -124,16 +140,42 @@ def make_daily(slot: datetime) -> None:
     """Give the one-time tasks of this whole minute a cron expression instead."""
     schedule = upcoming.parse({"type": "cron", "expression": f"{slot.minute} {slot.hour} * * *"}, slot)
     with environment.connection() as connection:
-        values = json.dumps(schedules.dump(schedule)), _once(slot)
+        values = json.dumps(schedules.dump(schedule)), _stored_schedule(slot, None)
         connection.execute("UPDATE tasks SET schedule = %s WHERE schedule = %s", values)
 
 
+def burst_slot(count: int) -> datetime:
+    """Wait for the beats' first check for obstacles. Return a whole second that leaves time to set up `count` tasks."""
+    if scale.is_tiny():
+        return (clock.now() + QUIET_TIME).replace(microsecond=0)
+    wait_until_checked()
+    set_up = CHECK_WAIT + timedelta(seconds=count / SET_UP_PER_SECOND)
+    return (clock.now() + set_up + QUIET_TIME + timedelta(seconds=0.5)).replace(microsecond=0)
+
+
+def wait_until_set_up(slot: datetime) -> None:
+    """Wait until the tasks of a burst are synced and checked. Raise NotReached if less than QUIET_TIME is left.
+
+    A tiny run waits only for the sync, because new beats make their first check after 15 s.
+    """
+    wait_until_synced(before=slot)
+    if scale.is_tiny():
+        return
+    wait_until_checked()
+    seconds_left = (slot - clock.now()).total_seconds()
+    message = f"the set-up ended {seconds_left:.1f} s before the slot"
+    if seconds_left < QUIET_TIME.total_seconds():
+        raise NotReached(f"{message}, but must end {QUIET_TIME.seconds} s before it; lower SET_UP_PER_SECOND")
+    print(message, file=sys.stderr, flush=True)
+
+
 def wait_until_checked() -> None:
-    """Wait until new beats have begun to check tasks for obstacles. That first check is no cost of a burst."""
+    """Wait until the beats have checked all tasks for obstacles."""
     environment.wait(
-        lambda: not scalar("SELECT count(*) FROM unchecked_tasks") and scalar("SELECT count(*) FROM survey"),
+        lambda: scalar("SELECT EXISTS (SELECT FROM survey) AND NOT EXISTS (SELECT FROM unchecked_tasks)"),
         within=60,
         missing=lambda: "no beat had checked the tasks for obstacles",
+        max_pause=0.5,
     )
 
 
@@ -203,10 +245,16 @@ def warm_up(target: str = TARGET) -> None:
     print(f"{target} takes {_duration(target) * 1000:.1f} ms", file=sys.stderr, flush=True)
 
 
+def _schedule(slot: datetime, every: int | None) -> dict[str, Any]:
+    if every:
+        return {"type": "interval", "every": every, "anchor": slot.isoformat()}
+    return {"type": "once", "at": slot.isoformat()}
+
+
 @functools.lru_cache(maxsize=1)
-def _once(slot: datetime) -> str:
+def _stored_schedule(slot: datetime, every: int | None) -> str:
     """Return the schedule as JSON, as a task's row holds it."""
-    return json.dumps(schedules.dump(upcoming.parse({"type": "once", "at": slot.isoformat()}, slot)))
+    return json.dumps(schedules.dump(upcoming.parse(_schedule(slot, every), slot)))
 
 
 def set_duration(duration: timedelta | None) -> None:
