@@ -1,0 +1,165 @@
+"""Opens the HTTPS connections of a burst shortly before its slot. A handshake costs as much as ten calls.
+
+If a host refuses, delays or closes one of them, all its others are closed, and its calls connect at the slot.
+"""
+
+import asyncio
+import contextlib
+import logging
+import socket
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from app import settings
+from app.outgoing import http_client, safe_http
+from app.outgoing.exchange import Request, RequestFailed
+from app.outgoing.spare_connections import Spare
+
+LEAD, CHECK_LEAD = 2.4, 0.05
+"""Seconds before the slot at which the first connection is opened, and at which all are checked."""
+
+MARGIN = 0.5
+"""Seconds by which a host's first connection is older than the others, and for which these can then be used.
+
+It is never used, but shows that the host keeps a silent connection for so long. Otherwise the host might close one just
+as its request arrives."""
+
+HANDSHAKE_TIMEOUT = 1.0
+
+CALLS_PER_CONNECTION, MIN_PER_HOST = 4, 4
+"""A host gets a connection for every so many calls, unless that makes too few."""
+
+MAX_PER_HOST, MAX_TOTAL = 250, 700
+"""The most connections of one event loop. Its calls open further ones if they need them."""
+
+FAILURES = (RequestFailed, OSError, safe_http.AddressRefused)
+
+log = logging.getLogger(__name__)
+
+
+class _Probe:
+    has_passed: bool | None = None
+    """The result of `probe`, which the first burst of this process calls."""
+
+
+class Need(NamedTuple):
+    """The calls of a burst to one host."""
+
+    request: Request
+    """Any of them."""
+    calls: int
+    room: int
+    """How many of them may run at once."""
+
+
+async def provide(needs: Iterable[Need], places: int, due_at: float, *, allow_private: bool) -> None:
+    """Open connections for at most `places` calls, which start at this time of the loop. Close the unused ones."""
+    planned = list(plan(needs, places))
+    if planned and _Probe.has_passed is None:
+        _Probe.has_passed = await probe()
+        if not _Probe.has_passed:
+            log.warning("this libcurl cannot connect in advance, so the calls of a burst connect at their start")
+    if _Probe.has_passed:
+        await asyncio.gather(*(_serve(*each, due_at - CHECK_LEAD, allow_private=allow_private) for each in planned))
+
+
+def plan(needs: Iterable[Need], places: int) -> Iterator[tuple[Request, int]]:
+    """Yield the number of connections for each host. The hosts share the places evenly, as their calls will."""
+    wanted = [
+        (each.request, min(each.calls // CALLS_PER_CONNECTION, each.room - 1, MAX_PER_HOST))
+        for each in needs
+        if _may_connect(each.request)
+    ]
+    left = min(places, MAX_TOTAL)
+    wanted.sort(key=lambda each: each[1], reverse=True)
+    wanted = [each for each in wanted if each[1] >= MIN_PER_HOST][: left // MIN_PER_HOST]
+    while wanted:
+        share = left // len(wanted)
+        request, count = wanted.pop()
+        left -= min(count, share)
+        yield request, min(count, share)
+
+
+def _may_connect(request: Request) -> bool:
+    """Return whether a request needs a handshake, and could use any connection to its host. HTTP/2 needs only one."""
+    url, name, port = request.receiver
+    is_special = request.proxy is not None or request.ends_connection or settings.load().offers_http2(name, port)
+    return url.startswith("https:") and not is_special
+
+
+async def _serve(request: Request, count: int, check_at: float, *, allow_private: bool) -> None:
+    loop, client = asyncio.get_running_loop(), http_client.shared_client()
+    if check_at - loop.time() < 1.5 * MARGIN:
+        return
+    opened: list[Spare] = []
+    try:
+        if not await _open(request, count, check_at, opened, allow_private=allow_private):
+            return
+        await asyncio.sleep(check_at - loop.time())
+        spares = [each for each in opened if each.is_unused]
+        if any(each.was_closed for each in spares):
+            return
+        _close(each for each in spares if each.opened_at < spares[0].opened_at + MARGIN)
+        host = client.hosts.enter(request.authority)
+        client.hosts.leave(host, None)
+        for each in filter(lambda each: each.is_unused, spares):
+            host.release_connection(each.opened_at)
+        await asyncio.sleep(MARGIN)
+        for _ in filter(lambda each: each.is_unused, spares):
+            host.take_connection()
+    finally:
+        _close(opened)
+
+
+def _close(spares: Iterable[Spare]) -> None:
+    for each in spares:
+        each.close()
+
+
+async def _open(request: Request, count: int, end: float, opened: list[Spare], *, allow_private: bool) -> bool:
+    """Open the first connection, and then so many more at even intervals. Return False as soon as one fails."""
+    loop, client = asyncio.get_running_loop(), http_client.shared_client()
+    connect = partial(client.connect, request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=allow_private)
+    has_failed = False
+    with contextlib.suppress(TimeoutError):  # the handshakes that have not ended by then are given up
+        try:
+            async with asyncio.timeout_at(end), asyncio.TaskGroup() as handshakes:
+                await connect()
+                await asyncio.sleep(MARGIN)
+                for left in range(count, 0, -1):
+                    handshakes.create_task(connect())
+                    await asyncio.sleep((end - loop.time()) / (left + 1))
+        except ExceptionGroup as errors:
+            has_failed = True
+            if unexpected := errors.split(FAILURES)[1]:
+                raise unexpected from None
+    return not has_failed
+
+
+async def probe() -> bool:
+    """Return whether libcurl has the habits of `spare_connections`, by trying them on a socket of this process.
+
+    The start of the response stands for session tickets, because it arrives before the request.
+    """
+    loop = asyncio.get_running_loop()
+    opened: list[Spare] = []
+    with contextlib.suppress(*FAILURES), contextlib.ExitStack() as stack:
+        stack.callback(_close, opened)
+        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        server.setblocking(False)  # noqa: FBT003 - has no keywords
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/probe"
+        request = Request.build("GET", url, {}, b"")._replace(proxy=None)
+        async with http_client.Client() as client, asyncio.timeout(HANDSHAKE_TIMEOUT):
+            await client.connect(request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=True)
+            connection = stack.enter_context((await loop.sock_accept(server))[0])
+            await loop.sock_sendall(connection, b"HTTP/1.1 204 No Content\r\n")
+            call = asyncio.ensure_future(client.perform(request, timeout=HANDSHAKE_TIMEOUT, allow_private=True))
+            try:
+                received = await loop.sock_recv(connection, 1024)
+                await loop.sock_sendall(connection, b"\r\n")
+                return (await call).is_success and received.startswith(b"GET /probe ")
+            finally:
+                call.cancel()
+                await asyncio.gather(call, return_exceptions=True)
+    return False
