@@ -5,7 +5,6 @@ If a host refuses, delays or closes one of them, all its others are closed, and 
 
 import asyncio
 import contextlib
-import logging
 import socket
 from collections.abc import Iterable, Iterator
 from functools import partial
@@ -27,6 +26,9 @@ as its request arrives."""
 
 HANDSHAKE_TIMEOUT = 1.0
 
+PROBE_TIMEOUT = 10.0
+"""Seconds that suffice on an overloaded machine."""
+
 CALLS_PER_CONNECTION, MIN_PER_HOST = 4, 4
 """A host gets a connection for every so many calls, unless that makes too few."""
 
@@ -34,13 +36,6 @@ MAX_PER_HOST, MAX_TOTAL = 250, 700
 """The most connections of one event loop. Its calls open further ones if they need them."""
 
 FAILURES = (RequestFailed, OSError, safe_http.AddressRefused)
-
-log = logging.getLogger(__name__)
-
-
-class _Probe:
-    has_passed: bool | None = None
-    """The result of `probe`, which the first burst of this process calls."""
 
 
 class Need(NamedTuple):
@@ -54,14 +49,12 @@ class Need(NamedTuple):
 
 
 async def provide(needs: Iterable[Need], places: int, due_at: float, *, allow_private: bool) -> None:
-    """Open connections for at most `places` calls, which start at this time of the loop. Close the unused ones."""
-    planned = list(plan(needs, places))
-    if planned and _Probe.has_passed is None:
-        _Probe.has_passed = await probe()
-        if not _Probe.has_passed:
-            log.warning("this libcurl cannot connect in advance, so the calls of a burst connect at their start")
-    if _Probe.has_passed:
-        await asyncio.gather(*(_serve(*each, due_at - CHECK_LEAD, allow_private=allow_private) for each in planned))
+    """Open connections for at most `places` calls, which start at this time of the loop. Close the unused ones.
+
+    `probe` must have passed.
+    """
+    planned = plan(needs, places)
+    await asyncio.gather(*(_serve(*each, due_at - CHECK_LEAD, allow_private=allow_private) for each in planned))
 
 
 def plan(needs: Iterable[Need], places: int) -> Iterator[tuple[Request, int]]:
@@ -150,11 +143,11 @@ async def probe() -> bool:
         server.setblocking(False)  # noqa: FBT003 - has no keywords
         url = f"http://127.0.0.1:{server.getsockname()[1]}/probe"
         request = Request.build("GET", url, {}, b"")._replace(proxy=None)
-        async with http_client.Client() as client, asyncio.timeout(HANDSHAKE_TIMEOUT):
-            await client.connect(request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=True)
+        async with http_client.Client() as client, asyncio.timeout(PROBE_TIMEOUT):
+            await client.connect(request, opened, timeout=PROBE_TIMEOUT, allow_private=True)
             connection = stack.enter_context((await loop.sock_accept(server))[0])
             await loop.sock_sendall(connection, b"HTTP/1.1 204 No Content\r\n")
-            call = asyncio.ensure_future(client.perform(request, timeout=HANDSHAKE_TIMEOUT, allow_private=True))
+            call = asyncio.ensure_future(client.perform(request, timeout=PROBE_TIMEOUT, allow_private=True))
             try:
                 received = await loop.sock_recv(connection, 1024)
                 await loop.sock_sendall(connection, b"\r\n")
