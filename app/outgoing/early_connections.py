@@ -32,7 +32,7 @@ PROBE_TIMEOUT = 10.0
 CALLS_PER_CONNECTION, MIN_PER_HOST = 4, 4
 """A host gets a connection for every so many calls, unless that makes too few."""
 
-MAX_PER_HOST, MAX_TOTAL = 250, 700
+MAX_PER_HOST, MAX_TOTAL = 250, 600
 """The most connections of one event loop. Its calls open further ones if they need them."""
 
 FAILURES = (RequestFailed, OSError, safe_http.AddressRefused)
