@@ -43,6 +43,7 @@ WITHOUT_ITEMS = {
     "delete_old_carriers": "changes a few narrow rows, once after the upgrade",
     "find_work": "one query",
     "forecaster": "stores one forecast, see test_forecast_at_scale.py",
+    "forerunner": "reads Redis, and fires parts of a bounded size, see test_early_firing.py",
     "make_partitions": "a fixed number of months",
     "recount_tables": "a fixed number of tables",
     "watch_broker": "changes one incident",

@@ -118,5 +118,7 @@ def _steps(beat):
             yield from ((chore.name, chore.step) for chore in thread.all)
         elif thread.name == "notifier":
             yield thread.name, beat.notify  # it also waits for the senders
+        elif thread.name == "forerunner":
+            yield thread.name, thread.search
         else:
             yield thread.name, getattr(thread, "work", None) or thread.step
