@@ -220,3 +220,48 @@ def test_a_full_loop_pulls_out_of_turn_for_a_host_that_it_knows_to_answer(demand
     for host in ("healthy", "unknown"):
         demand.offer(line(host), 1, has_turn=False)
     assert list(demand.next_turn(60.0).shares) == [line("healthy")]
+
+
+@pytest.fixture
+def narrow():
+    """The demand of a loop that gives each host two places."""
+    return Demand(LoopPlaces(100, lambda _, starts: 2 - len(starts), lambda _: None))
+
+
+def take_turn(demand):
+    turn = demand.next_turn(0.0)
+    demand.end_turn(turn, {})
+    for place in turn.places[line("host")]:
+        demand.places.release(place, 0.0)
+    return turn
+
+
+def test_the_kept_runs_of_a_burst_are_claimed_by_key_before_their_line_is_pulled(narrow):
+    burst = keys("host", 5)
+    narrow.keep(burst)
+    narrow.offer(line("host"), MAX_COUNT)
+    assert [take_turn(narrow).keys for _ in range(3)] == [burst[:2], burst[2:4], burst[4:]]
+    assert list(take_turn(narrow).shares) == [line("host")]
+    assert not narrow
+
+
+@pytest.mark.parametrize("add", [Demand.add, Demand.keep])
+def test_a_newer_run_does_not_wait_behind_kept_runs(narrow, add):
+    narrow.keep(keys("host", 5))
+    add(narrow, [keys("host", 1)[0]._replace(slot=NOW + timedelta(seconds=1))])
+    turn = take_turn(narrow)
+    assert (turn.keys, turn.shares) == ([], {line("host"): Share(2, newest=1)})
+
+
+def test_a_burst_does_not_overtake_the_backlog_of_its_line(narrow):
+    narrow.offer(line("host"), MAX_COUNT)
+    narrow.keep(keys("host", 5))
+    assert (take_turn(narrow).keys, narrow.kept) == ([], {})
+
+
+def test_the_rest_of_a_burst_is_left_to_pulls(narrow):
+    narrow.keep(keys("host", 5))
+    narrow.stop_keeping(NOW - timedelta(seconds=1))
+    assert take_turn(narrow).keys
+    narrow.stop_keeping(NOW)
+    assert (list(take_turn(narrow).shares), narrow.kept) == ([line("host")], {})

@@ -64,6 +64,15 @@ def used(url, configure):
     db.engines.cache_clear()
 
 
+def test_a_long_transaction_notices_that_it_has_the_last_connection_of_a_pooler(used, url):
+    with db.lookups() as session, ExitStack() as others:
+        poll(lambda: db.leaves_connections(session), within=60)
+        is_pooled = bool(session.connection().connection.driver_connection.local_settings)
+        for _ in range(pgbouncer.POOL_SIZES["transaction"] - 1):
+            others.enter_context(psycopg.connect(plain(url))).execute("SELECT")
+        assert db.leaves_connections(session) is not is_pooled
+
+
 def test_every_kind_of_connection_reads_the_same_values(used):
     for session_of in (db.statement, db.transaction, db.lookups, db.statement, db.transaction):
         with session_of() as session:

@@ -2,7 +2,7 @@
 
 import re
 from contextlib import ExitStack
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from uuid import UUID, uuid4
 
 import pytest
@@ -73,6 +73,22 @@ def test_entries_are_spread_over_all_nodes_and_found_after_their_slot_moved(conn
     cluster.move(redbeat_entries.lock_key(5))
     assert entries.due(BUCKETS, now, 10).tasks == {task: bucket for task, bucket in tasks.items() if bucket != 3}
     assert entries.buckets_to_rebuild(BUCKETS) == {3}
+
+
+def test_a_burst_is_found_on_all_nodes_and_its_safeguard_restores_it(connect, cluster):
+    client, slot = connect("beat"), datetime(2090, 1, 1, tzinfo=UTC)
+    before, later = slot - timedelta(seconds=3), slot + timedelta(seconds=1)
+    leases, entries = Leases(client, len(BUCKETS)), Entries(client)
+    leases.renew()
+    tasks = {uuid4(): bucket for bucket in BUCKETS}
+    by_bucket = {bucket: [Entry(task_id=task, target="debug.echo", slot=slot)] for task, bucket in tasks.items()}
+    entries.write(by_bucket, leases.tokens)
+    assert entries.crowds(BUCKETS, before, later, 1, 100) == {slot: len(tasks)}
+    assert entries.at(BUCKETS, slot, 100) == tasks
+    entries.set_safeguard(by_bucket, slot, later)
+    entries.write({bucket: [each._replace(slot=None)] for bucket, [each] in by_bucket.items()}, leases.tokens)
+    assert entries.due(BUCKETS, slot, 10).tasks == {}
+    assert entries.due(BUCKETS, later, 10).tasks == tasks
 
 
 @pytest.mark.parametrize("process", ["web", "worker"])
