@@ -7,6 +7,7 @@ import pytest
 from support import receivers
 from support.stack import at, parse
 from support.stack_runs import all_ended
+from support.stores import poll
 
 pytestmark = pytest.mark.processes
 
@@ -30,6 +31,6 @@ def test_each_call_of_a_burst_arrives_once_and_not_early_and_a_late_pause_counts
         if datetime.now(UTC) > slot:
             pytest.skip("this machine has stalled")
         assert not has_calls
-        all_ended(stack, {task["id"] for task in others})
+        poll(lambda: all_ended(stack, {task["id"] for task in others}), within=60, every=0.5)
     assert sorted(path for path, _, _ in receiver.seen) == sorted(f"/{number}" for number in range(1, COUNT))
     assert any(parse(run["fired_at"]) == slot for task in others[:40] for run in stack.runs(task))

@@ -66,6 +66,7 @@ def used(url, configure):
 
 def test_a_long_transaction_notices_that_it_has_the_last_connection_of_a_pooler(used, url):
     with db.lookups() as session, ExitStack() as others:
+        db.now(session)
         poll(lambda: db.leaves_connections(session), within=60)
         is_pooled = bool(session.connection().connection.driver_connection.local_settings)
         for _ in range(pgbouncer.POOL_SIZES["transaction"] - 1):
