@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import select, text
 
 from app import clock, db
+from app.dispatch import early_firing
 from app.models import Run
 from app.tasks import lifecycle
 from beat.main import celery_app
@@ -94,6 +95,7 @@ class Bursts:
 @pytest.fixture
 def bursts(database, redis_client, fields, postbox, monkeypatch):
     monkeypatch.setattr(forerunner, "MIN_TASKS", MIN_TASKS)
+    monkeypatch.setattr(early_firing, "_END_IF_FROZEN", text("SELECT"))  # the machine may stall
     started = Bursts(fields, postbox, monkeypatch)
     yield started
     started.close()

@@ -1,17 +1,21 @@
 """A beat fires a burst before its slot, and commits at the slot."""
 
+import threading
 from datetime import timedelta
 
 import pytest
 import redis
-from sqlalchemy import text
+from sqlalchemy import text, update
 from support import early_bursts
 from support.early_bursts import MIN_TASKS, ids
 from support.firing import reread
 
 from app import db
+from app.bulk_runs import retries
 from app.db import pools
+from app.dispatch import early_firing
 from app.enums import TaskState
+from app.models import Run
 from app.runs import transitions
 from app.tasks import extra_runs, lifecycle
 from beat import redbeat_entries
@@ -22,6 +26,7 @@ pytestmark = pytest.mark.real_clock
 bursts = early_bursts.bursts
 
 COUNT = forerunner.MAX_PARTS * MIN_TASKS
+END_IF_FROZEN = early_firing._END_IF_FROZEN
 HOUR = timedelta(hours=1)
 
 
@@ -100,6 +105,41 @@ def test_a_manual_run_just_before_the_slot_counts_for_the_overlap_policy(bursts)
     bursts.commit()
     bursts.beat.tick()
     assert {run.task_id for run in bursts.runs() if run.state == "skipped"} == {busy.id}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_bulk", [False, True])
+def test_a_retry_just_before_the_slot_counts_for_the_overlap_policy(bursts, is_bulk):
+    busy, *_ = bursts.create(MIN_TASKS, overlap="skip")
+    with db.transaction() as session:
+        failed = extra_runs.run(session, bursts.now, busy.id, None, None)
+        session.execute(update(Run).values(state="failed", finished_at=bursts.now))
+    bursts.look_ahead()
+    with db.transaction() as session:
+        if is_bulk:
+            retries.retry(session, bursts.now, run_ids=[failed.id], respect_overlap=False)
+        else:
+            retries.retry_one(session, bursts.now, failed.id)
+    bursts.commit()
+    bursts.beat.tick()
+    assert {run.task_id for run in bursts.runs() if run.state != "queued"} == {busy.id}
+
+
+@pytest.mark.thorough
+def test_a_frozen_beat_releases_its_tasks_before_a_change_stops_waiting(bursts, monkeypatch):
+    thawed, is_frozen = threading.Event(), threading.Event()
+    monkeypatch.setattr(early_firing, "_OWN_ID", lambda *_: (is_frozen.set(), thawed.wait()))
+    monkeypatch.setattr(early_firing, "_END_IF_FROZEN", END_IF_FROZEN)
+    task, *_ = bursts.create(MIN_TASKS)
+    bursts.beat.tick()
+    try:
+        assert is_frozen.wait(60)
+        with db.transaction() as session:
+            session.execute(text("SET LOCAL lock_timeout = '30s'"))  # half of the timeouts in tests
+            pause(session, bursts.now, task)
+    finally:
+        thawed.set()
+    assert reread(task).state == TaskState.PAUSED
 
 
 @pytest.mark.thorough

@@ -7,6 +7,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
+from sqlalchemy import update
 from support import early_bursts, event_loops, receivers
 from support.early_bursts import MIN_TASKS
 from support.event_loops import WORKER, deliver, ended
@@ -17,11 +18,12 @@ from app.broker import envelopes, notices
 from app.dispatch import batching, early_firing
 from app.dispatch.places import LoopPlaces
 from app.messages import InvalidReference
+from app.models import Run
 from app.runs import attempts
 from app.tasks import lifecycle
 from workers.event_loop import upcoming
 from workers.event_loop.claimer import Claimer
-from workers.event_loop.demand import Demand
+from workers.event_loop.demand import Demand, Turn
 
 pytestmark = pytest.mark.real_clock
 
@@ -158,6 +160,27 @@ def test_the_runs_of_a_part_that_gave_way_are_dropped(bursts, send_early):
 
     assert serve(batch, fire_at_the_slot) == {}
     assert len(bursts.runs()) == len(batch.messages)
+
+
+@pytest.mark.parametrize("has_other_target", [False, True])
+def test_a_prepared_message_serves_no_other_attempt_and_no_other_target(bursts, send_early, has_other_target):
+    batch = send_early()
+    (key, *_), uncommitted = read(batch)
+    if has_other_target:
+        with db.transaction() as session:
+            lifecycle.change(session, bursts.now, uncommitted.tasks[0], {"target": "debug.echo", "kwargs": {}})
+    [message] = attempts.preview([key], uncommitted.tasks[:1], 10**6)
+    bursts.commit()
+    bursts.beat.tick()
+    if has_other_target:
+        later = key._replace(line=key.line._replace(target="debug.echo", resource=""))
+    else:
+        later = key._replace(attempt=2)
+        with db.transaction() as session:
+            session.execute(update(Run).values(attempt=2))
+    claimer = Claimer(WORKER, lambda **_: None, {key.run: upcoming.Prepared(key, message, None)})
+    [claimed] = claimer.claim(Turn([later], {}, {later.line: []}, {}))
+    assert (claimed.message.target, claimed.message.reference.attempt) == (later.line.target, later.attempt)
 
 
 @pytest.mark.thorough
