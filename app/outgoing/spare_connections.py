@@ -10,6 +10,7 @@ this module relies on two habits that libcurl does not document. `early_connecti
 """
 
 import contextlib
+import re
 import select
 import socket
 import time
@@ -25,6 +26,11 @@ CONNECTED = pycurl.E_BAD_FUNCTION_ARGUMENT
 
 MAX_TICKETS = 16 * 1024
 """Bytes that a server may send between the handshake and the first request."""
+
+PEEK = socket.MSG_PEEK | socket.MSG_DONTWAIT
+
+CLOSING_ALERT = re.compile(rb"(\x17\x03\x03\x00\x13.{19}|\x15\x03\x03\x00.{19,81})\Z", re.DOTALL)
+"""A final alert record of TLS 1.3 or 1.2. TLS 1.3 encrypts the type, but no session ticket is so short."""
 
 Ends = tuple[Any, ...]
 """The addresses and ports of a connection, as libcurl passes them before each request."""
@@ -45,10 +51,13 @@ class Spare:
 
     @property
     def was_closed(self) -> bool:
-        """Whether the server has ended the unused connection."""
+        """Whether the server has ended the unused connection. Servers on asyncio at first only send an alert."""
         poller = select.poll()
         poller.register(self.copy, select.POLLIN)
-        return bool(poller.poll(0))
+        try:
+            return bool(poller.poll(0) or CLOSING_ALERT.search(self.copy.recv(MAX_TICKETS, PEEK)))
+        except OSError as exc:
+            return not isinstance(exc, BlockingIOError)
 
     def use(self) -> None:
         """Let libcurl see the answer to the request that it is about to send."""
