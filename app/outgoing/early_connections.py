@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Iterable, Iterator
-from functools import partial
 from typing import NamedTuple
 
 from app import settings
@@ -25,6 +24,9 @@ It is never used, but shows that the host keeps a silent connection for so long.
 as its request arrives."""
 
 HANDSHAKE_TIMEOUT = 1.0
+
+LAST_HANDSHAKE_SLACK = 0.2
+"""Seconds by which the last handshake may take longer than the quickest one, and still end before the check."""
 
 PROBE_TIMEOUT = 10.0
 """Seconds that suffice on an overloaded machine."""
@@ -113,20 +115,27 @@ def _close(spares: Iterable[Spare]) -> None:
 async def _open(request: Request, count: int, end: float, opened: list[Spare], *, allow_private: bool) -> bool:
     """Open the first connection, and then so many more at even intervals. Return False as soon as one fails."""
     loop, client = asyncio.get_running_loop(), http_client.shared_client()
-    connect = partial(client.connect, request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=allow_private)
+    durations: list[float] = []
+
+    async def connect() -> None:
+        started_at = loop.time()
+        await client.connect(request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=allow_private)
+        durations.append(loop.time() - started_at)
+
     has_failed = False
-    with contextlib.suppress(TimeoutError):  # the handshakes that have not ended by then are given up
-        try:
-            async with asyncio.timeout_at(end), asyncio.TaskGroup() as handshakes:
-                await connect()
-                await asyncio.sleep(MARGIN)
-                for left in range(count, 0, -1):
-                    handshakes.create_task(connect())
-                    await asyncio.sleep((end - loop.time()) / (left + 1))
-        except ExceptionGroup as errors:
-            has_failed = True
-            if unexpected := errors.split(FAILURES)[1]:
-                raise unexpected from None
+    try:
+        # an unfinished handshake is a failure too, because a host at its limit may leave further ones hanging
+        async with asyncio.timeout_at(end), asyncio.TaskGroup() as handshakes:
+            await connect()
+            await asyncio.sleep(MARGIN)
+            for left in range(count, 0, -1):
+                time_left = end - LAST_HANDSHAKE_SLACK - min(durations) - loop.time()
+                if time_left < 0:
+                    break
+                handshakes.create_task(connect())
+                await asyncio.sleep(time_left / (left + 1))
+    except* FAILURES:
+        has_failed = True
     return not has_failed
 
 
