@@ -5,9 +5,8 @@ If a host refuses, delays or closes one of them, all its others are closed, and 
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from app import settings
 from app.outgoing import http_client, safe_http
@@ -139,29 +138,35 @@ async def _open(request: Request, count: int, end: float, opened: list[Spare], *
     return not has_failed
 
 
-async def probe() -> bool:
-    """Return whether libcurl has the habits of `spare_connections`, by trying them on a socket of this process.
+class _ProbeReceiver(asyncio.Protocol):
+    """Starts its response before the request, as a stand-in for session tickets. Ends it after the request."""
 
-    The start of the response stands for session tickets, because it arrives before the request.
-    """
-    loop = asyncio.get_running_loop()
+    def __init__(self, accepted: asyncio.Event, stack: contextlib.ExitStack) -> None:
+        self.accepted, self.stack = accepted, stack
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = self.stack.enter_context(contextlib.closing(transport))
+        transport.write(b"HTTP/1.1 204 No Content\r\n")
+        self.accepted.set()
+
+    def data_received(self, _data: bytes) -> None:
+        self.transport.write(b"\r\n")
+        self.transport.close()
+
+
+async def probe() -> bool:
+    """Return whether libcurl has the habits of `spare_connections`, by trying them on a socket of this process."""
+    loop, accepted = asyncio.get_running_loop(), asyncio.Event()
     opened: list[Spare] = []
     with contextlib.suppress(*FAILURES), contextlib.ExitStack() as stack:
         stack.callback(_close, opened)
-        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        server.setblocking(False)  # noqa: FBT003 - has no keywords
-        url = f"http://127.0.0.1:{server.getsockname()[1]}/probe"
+        server = await loop.create_server(lambda: _ProbeReceiver(accepted, stack), "127.0.0.1", 0)
+        stack.callback(server.close)
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
         request = Request.build("GET", url, {}, b"")._replace(proxy=None)
         async with http_client.Client() as client, asyncio.timeout(PROBE_TIMEOUT):
             await client.connect(request, opened, timeout=PROBE_TIMEOUT, allow_private=True)
-            connection = stack.enter_context((await loop.sock_accept(server))[0])
-            await loop.sock_sendall(connection, b"HTTP/1.1 204 No Content\r\n")
-            call = asyncio.ensure_future(client.perform(request, timeout=PROBE_TIMEOUT, allow_private=True))
-            try:
-                received = await loop.sock_recv(connection, 1024)
-                await loop.sock_sendall(connection, b"\r\n")
-                return (await call).is_success and received.startswith(b"GET /probe ")
-            finally:
-                call.cancel()
-                await asyncio.gather(call, return_exceptions=True)
+            await accepted.wait()
+            response = await client.perform(request, timeout=PROBE_TIMEOUT, allow_private=True)
+            return response.is_success and any(not each.is_unused for each in opened)
     return False
