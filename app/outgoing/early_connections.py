@@ -99,9 +99,11 @@ async def _serve(request: Request, count: int, check_at: float, *, allow_private
         client.hosts.leave(host, None)
         for each in filter(lambda each: each.is_unused, spares):
             host.release_connection(each.opened_at)
-        await asyncio.sleep(MARGIN)
-        for _ in filter(lambda each: each.is_unused, spares):
-            host.take_connection()
+        try:
+            await asyncio.sleep(MARGIN)
+        finally:
+            for _ in filter(lambda each: each.is_unused, spares):
+                host.take_connection()
     finally:
         _close(opened)
 
