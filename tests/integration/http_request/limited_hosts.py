@@ -73,7 +73,7 @@ async def serving(folder, *, address="127.0.0.1", version=ssl.TLSVersion.TLSv1_3
     host = LimitedHost(context, **options)
     family, name = (socket.AF_INET6, f"[{address}]") if ":" in address else (socket.AF_INET, address)
     with socket.create_server((address, 0), family=family, backlog=1024) as listening:
-        listening.setblocking(False)  # noqa: FBT003 - has no keywords
+        listening.setblocking(False)
         host.port = listening.getsockname()[1]
         host.url = f"https://{name}:{host.port}/"
         host.tasks.append(asyncio.create_task(host.accept(listening)))
