@@ -5,10 +5,8 @@ If a host refuses, delays or closes one of them, all its others are closed, and 
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Iterable, Iterator
-from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from app import settings
 from app.outgoing import http_client, safe_http
@@ -25,6 +23,9 @@ It is never used, but shows that the host keeps a silent connection for so long.
 as its request arrives."""
 
 HANDSHAKE_TIMEOUT = 1.0
+
+LAST_HANDSHAKE_SLACK = 0.2
+"""Seconds by which the last handshake may take longer than the quickest one, and still end before the check."""
 
 PROBE_TIMEOUT = 10.0
 """Seconds that suffice on an overloaded machine."""
@@ -98,9 +99,11 @@ async def _serve(request: Request, count: int, check_at: float, *, allow_private
         client.hosts.leave(host, None)
         for each in filter(lambda each: each.is_unused, spares):
             host.release_connection(each.opened_at)
-        await asyncio.sleep(MARGIN)
-        for _ in filter(lambda each: each.is_unused, spares):
-            host.take_connection()
+        try:
+            await asyncio.sleep(MARGIN)
+        finally:
+            for _ in filter(lambda each: each.is_unused, spares):
+                host.take_connection()
     finally:
         _close(opened)
 
@@ -113,46 +116,59 @@ def _close(spares: Iterable[Spare]) -> None:
 async def _open(request: Request, count: int, end: float, opened: list[Spare], *, allow_private: bool) -> bool:
     """Open the first connection, and then so many more at even intervals. Return False as soon as one fails."""
     loop, client = asyncio.get_running_loop(), http_client.shared_client()
-    connect = partial(client.connect, request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=allow_private)
+    durations: list[float] = []
+
+    async def connect() -> None:
+        started_at = loop.time()
+        await client.connect(request, opened, timeout=HANDSHAKE_TIMEOUT, allow_private=allow_private)
+        durations.append(loop.time() - started_at)
+
     has_failed = False
-    with contextlib.suppress(TimeoutError):  # the handshakes that have not ended by then are given up
-        try:
-            async with asyncio.timeout_at(end), asyncio.TaskGroup() as handshakes:
-                await connect()
-                await asyncio.sleep(MARGIN)
-                for left in range(count, 0, -1):
-                    handshakes.create_task(connect())
-                    await asyncio.sleep((end - loop.time()) / (left + 1))
-        except ExceptionGroup as errors:
-            has_failed = True
-            if unexpected := errors.split(FAILURES)[1]:
-                raise unexpected from None
+    try:
+        # an unfinished handshake is a failure too, because a host at its limit may leave further ones hanging
+        async with asyncio.timeout_at(end), asyncio.TaskGroup() as handshakes:
+            await connect()
+            await asyncio.sleep(MARGIN)
+            for left in range(count, 0, -1):
+                time_left = end - LAST_HANDSHAKE_SLACK - min(durations) - loop.time()
+                if time_left < 0:
+                    break
+                handshakes.create_task(connect())
+                await asyncio.sleep(time_left / (left + 1))
+    except* FAILURES:
+        has_failed = True
     return not has_failed
 
 
-async def probe() -> bool:
-    """Return whether libcurl has the habits of `spare_connections`, by trying them on a socket of this process.
+class _ProbeReceiver(asyncio.Protocol):
+    """Starts its response before the request, as a stand-in for session tickets. Ends it after the request."""
 
-    The start of the response stands for session tickets, because it arrives before the request.
-    """
-    loop = asyncio.get_running_loop()
+    def __init__(self, accepted: asyncio.Event, stack: contextlib.ExitStack) -> None:
+        self.accepted, self.stack = accepted, stack
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = self.stack.enter_context(contextlib.closing(transport))
+        transport.write(b"HTTP/1.1 204 No Content\r\n")
+        self.accepted.set()
+
+    def data_received(self, _data: bytes) -> None:
+        self.transport.write(b"\r\n")
+        self.transport.close()
+
+
+async def probe() -> bool:
+    """Return whether libcurl has the habits of `spare_connections`, by trying them on a socket of this process."""
+    loop, accepted = asyncio.get_running_loop(), asyncio.Event()
     opened: list[Spare] = []
     with contextlib.suppress(*FAILURES), contextlib.ExitStack() as stack:
         stack.callback(_close, opened)
-        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        server.setblocking(False)  # noqa: FBT003 - has no keywords
-        url = f"http://127.0.0.1:{server.getsockname()[1]}/probe"
+        server = await loop.create_server(lambda: _ProbeReceiver(accepted, stack), "127.0.0.1", 0)
+        stack.callback(server.close)
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
         request = Request.build("GET", url, {}, b"")._replace(proxy=None)
         async with http_client.Client() as client, asyncio.timeout(PROBE_TIMEOUT):
             await client.connect(request, opened, timeout=PROBE_TIMEOUT, allow_private=True)
-            connection = stack.enter_context((await loop.sock_accept(server))[0])
-            await loop.sock_sendall(connection, b"HTTP/1.1 204 No Content\r\n")
-            call = asyncio.ensure_future(client.perform(request, timeout=PROBE_TIMEOUT, allow_private=True))
-            try:
-                received = await loop.sock_recv(connection, 1024)
-                await loop.sock_sendall(connection, b"\r\n")
-                return (await call).is_success and received.startswith(b"GET /probe ")
-            finally:
-                call.cancel()
-                await asyncio.gather(call, return_exceptions=True)
+            await accepted.wait()
+            response = await client.perform(request, timeout=PROBE_TIMEOUT, allow_private=True)
+            return response.is_success and any(not each.is_unused for each in opened)
     return False
