@@ -36,6 +36,10 @@ CALLS_PER_CONNECTION, MIN_PER_HOST = 4, 4
 MAX_PER_HOST, MAX_TOTAL = 250, 600
 """The most connections of one event loop. Its calls open further ones if they need them."""
 
+MAX_AT_ONCE = 16
+"""The connections to a host that get a call at the slot itself. The others get theirs when `Pace` would open one, so
+that a host which limits its concurrent requests does not get hundreds of them in one instant."""
+
 FAILURES = (RequestFailed, OSError, safe_http.AddressRefused)
 
 
@@ -97,12 +101,13 @@ async def _serve(request: Request, count: int, check_at: float, *, allow_private
         _close(each for each in spares if each.opened_at < spares[0].opened_at + MARGIN)
         host = client.hosts.enter(request.authority)
         client.hosts.leave(host, None)
-        for each in filter(lambda each: each.is_unused, spares):
+        offered = [each for each in spares if each.is_unused][:MAX_AT_ONCE]
+        for each in offered:
             host.release_connection(each.opened_at)
         try:
             await asyncio.sleep(MARGIN)
         finally:
-            for _ in filter(lambda each: each.is_unused, spares):
+            for _ in filter(lambda each: each.is_unused, offered):
                 host.take_connection()
     finally:
         _close(opened)

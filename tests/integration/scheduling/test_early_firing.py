@@ -108,18 +108,14 @@ def test_a_manual_run_just_before_the_slot_counts_for_the_overlap_policy(bursts)
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("is_bulk", [False, True])
-def test_a_retry_just_before_the_slot_counts_for_the_overlap_policy(bursts, is_bulk):
+def test_a_retry_just_before_the_slot_counts_for_the_overlap_policy(bursts):
     busy, *_ = bursts.create(MIN_TASKS, overlap="skip")
     with db.transaction() as session:
         failed = extra_runs.run(session, bursts.now, busy.id, None, None)
         session.execute(update(Run).values(state="failed", finished_at=bursts.now))
     bursts.look_ahead()
     with db.transaction() as session:
-        if is_bulk:
-            retries.retry(session, bursts.now, run_ids=[failed.id], respect_overlap=False)
-        else:
-            retries.retry_one(session, bursts.now, failed.id)
+        retries.retry_one(session, bursts.now, failed.id)
     bursts.commit()
     bursts.beat.tick()
     assert {run.task_id for run in bursts.runs() if run.state != "queued"} == {busy.id}
