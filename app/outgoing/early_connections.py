@@ -33,12 +33,9 @@ PROBE_TIMEOUT = 10.0
 CALLS_PER_CONNECTION, MIN_PER_HOST = 4, 4
 """A host gets a connection for every so many calls, unless that makes too few."""
 
-MAX_PER_HOST, MAX_TOTAL = 250, 600
-"""The most connections of one event loop. Its calls open further ones if they need them."""
-
-MAX_AT_ONCE = 16
-"""The connections to a host that get a call at the slot itself. The others get theirs when `Pace` would open one, so
-that a host which limits its concurrent requests does not get hundreds of them in one instant."""
+MAX_PER_HOST, MAX_TOTAL = 16, 600
+"""The most connections of one event loop. Its calls open further ones at the usual pace. With more for one host, more
+calls would fail if that host limits its concurrent requests, which no handshake shows."""
 
 FAILURES = (RequestFailed, OSError, safe_http.AddressRefused)
 
@@ -101,13 +98,12 @@ async def _serve(request: Request, count: int, check_at: float, *, allow_private
         _close(each for each in spares if each.opened_at < spares[0].opened_at + MARGIN)
         host = client.hosts.enter(request.authority)
         client.hosts.leave(host, None)
-        offered = [each for each in spares if each.is_unused][:MAX_AT_ONCE]
-        for each in offered:
+        for each in filter(lambda each: each.is_unused, spares):
             host.release_connection(each.opened_at)
         try:
             await asyncio.sleep(MARGIN)
         finally:
-            for _ in filter(lambda each: each.is_unused, offered):
+            for _ in filter(lambda each: each.is_unused, spares):
                 host.take_connection()
     finally:
         _close(opened)

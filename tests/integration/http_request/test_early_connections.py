@@ -231,14 +231,14 @@ def test_a_host_behind_a_proxy_or_with_http2_gets_no_connections(configure, sett
 
 
 def test_the_connections_of_a_host_fit_into_its_room_with_the_first_one():
-    needs = [need(f"https://room{room}.example/", calls=10_000, room=room) for room in (0, 4, 20, 5000)]
-    assert planned(*needs) == {"room20.example": 19, "room5000.example": early_connections.MAX_PER_HOST}
+    needs = [need(f"https://room{room}.example/", calls=10_000, room=room) for room in (0, 4, 10, 5000)]
+    assert planned(*needs) == {"room10.example": 9, "room5000.example": early_connections.MAX_PER_HOST}
 
 
 def test_hosts_share_the_total_of_connections():
     large = [need(f"https://h{number}.example/", calls=10_000) for number in range(200)]
-    shares = planned(need("https://small.example/", calls=40), *large[:2], places=100)
-    assert shares == {"small.example": 10, "h0.example": 45, "h1.example": 45}
+    shares = planned(need("https://small.example/", calls=20), *large[:2], places=25)
+    assert shares == {"small.example": 5, "h0.example": 10, "h1.example": 10}
     assert sum(planned(*large).values()) == early_connections.MAX_TOTAL
     assert min(planned(*large).values()) == early_connections.MIN_PER_HOST
     assert not planned(*large, places=0)

@@ -19,6 +19,7 @@ from app.dispatch import batching, early_firing
 from app.dispatch.places import LoopPlaces
 from app.messages import InvalidReference
 from app.models import Run
+from app.outgoing import early_connections
 from app.runs import attempts
 from app.tasks import lifecycle
 from workers.event_loop import upcoming
@@ -181,6 +182,28 @@ def test_a_prepared_message_serves_no_other_attempt_and_no_other_target(bursts, 
     claimer = Claimer(WORKER, lambda **_: None, {key.run: upcoming.Prepared(key, message, None)})
     [claimed] = claimer.claim(Turn([later], {}, {later.line: []}, {}))
     assert (claimed.message.target, claimed.message.reference.attempt) == (later.line.target, later.attempt)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("gives_way", "calls"), [(False, [2 * MIN_TASKS - 1]), (True, [])])
+def test_connections_are_planned_only_for_runs_that_are_still_coming(bursts, send_early, monkeypatch, gives_way, calls):
+    batch, planned = send_early(), []
+
+    async def provide(needs, *_, **__):
+        planned.append([each.calls for each in needs])
+
+    async def connect():
+        runs = upcoming.Upcoming(Demand(LoopPlaces(100, lambda *_: 100, lambda _: None)), lambda: None)
+        keys, uncommitted = read(batch)
+        await runs._prepare(keys, uncommitted.tasks)
+        if gives_way:
+            edit(bursts, batch.messages[0], "second")
+        await runs._connect({uncommitted.transaction: keys}, 0.0)
+        runs.reader.shutdown()
+
+    monkeypatch.setattr(early_connections, "provide", provide)
+    asyncio.run(connect())
+    assert planned == [calls]
 
 
 @pytest.mark.thorough
