@@ -33,7 +33,7 @@ PROBE_TIMEOUT = 10.0
 CALLS_PER_CONNECTION, MIN_PER_HOST = 4, 4
 """A host gets a connection for every so many calls, unless that makes too few."""
 
-MAX_PER_HOST, MAX_TOTAL = 16, 600
+MAX_PER_HOST, MAX_TOTAL = 16, 500
 """The most connections of one event loop. Its calls open further ones at the usual pace. With more for one host, more
 calls would fail if that host limits its concurrent requests, which no handshake shows."""
 
