@@ -5,9 +5,9 @@ from datetime import date, timedelta
 from functools import cache, lru_cache, partial
 from typing import Any
 
-from sqlalchemy import Boolean, ColumnElement, SQLColumnExpression, exists, func, literal_column, select, true
+from sqlalchemy import Boolean, ColumnElement, SQLColumnExpression, exists, false, func, literal_column, select, true
 
-from app import db
+from app import db, settings
 from app.access import audit_log
 from app.db import run_conditions
 from app.dispatch import firing, held_tasks, outbox
@@ -32,7 +32,7 @@ def find_rescues() -> set[str]:
 
 def find_repairs() -> set[str]:
     """Return the kinds of work that exist now for `beat.chores.repairs`."""
-    return _find_in_runs(_repairs_query)
+    return _find_in_runs(partial(_repairs_query, has_apps=bool(settings.load().external_queues)))
 
 
 def find_chores() -> set[str]:
@@ -65,7 +65,7 @@ def _rescues_query(expired_runs: str, month: date | None) -> str:
 
 
 @lru_cache(maxsize=2)
-def _repairs_query(month: date | None) -> str:
+def _repairs_query(month: date | None, *, has_apps: bool) -> str:
     now = func.statement_timestamp()
     in_months, kinds = _restrict(month)
     return _combine(
@@ -76,7 +76,8 @@ def _repairs_query(month: date | None) -> str:
         unsent_runs=exists().where(outbox.IS_UNSENT, in_months),
         held_runs=_has_first(Run.task_id, run_conditions.waits_for(Wait.RUN) & in_months),
         limited_runs=_has_first(Run.limit, run_conditions.waits_for(Wait.LIMIT) & in_months),
-        queued_runs=exists().where(outbox.IS_STILL_QUEUED, in_months),
+        # during a burst, this reads all of its runs
+        queued_runs=exists().where(outbox.IS_STILL_QUEUED, in_months) if has_apps else false(),
         expired_runs=_has_first(Run.expires_at, expiry.IS_EXPIRED & in_months),
         **kinds,
     )

@@ -60,8 +60,9 @@ INCIDENT = """
 
 
 @pytest.fixture
-def idle_system(frozen_clock, run):
+def idle_system(frozen_clock, run, configure):
     """A system with a task, a run, an incident and an entry in the audit log, without work for any chore."""
+    configure(PUNCTUAL_EXTERNAL_TARGETS="shop.*@shop")
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET state = 'paused'"))
         session.execute(text("UPDATE runs SET published_at = now()"))
@@ -94,6 +95,13 @@ def test_work_in_a_past_month_is_found_too(idle_system, kind):
         session.execute(text("UPDATE runs SET scheduled_for = '2001-01-09'"))
         session.execute(text(SIGNS[kind]))
     assert chores_with_work() == {kind}
+
+
+def test_queued_runs_are_not_searched_without_another_app(idle_system, configure):
+    configure(PUNCTUAL_EXTERNAL_TARGETS="")
+    with db.transaction() as session:
+        session.execute(text(SIGNS["queued_runs"]))
+    assert chores_with_work() == set()
 
 
 def test_chores_wait_only_for_kinds_of_work_that_can_be_found(postbox):
