@@ -185,12 +185,17 @@ def test_a_prepared_message_serves_no_other_attempt_and_no_other_target(bursts, 
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("gives_way", "calls"), [(False, [2 * MIN_TASKS - 1]), (True, [])])
-def test_connections_are_planned_only_for_runs_that_are_still_coming(bursts, send_early, monkeypatch, gives_way, calls):
+@pytest.mark.parametrize(("gives_way", "can_connect"), [(False, True), (True, True), (False, False)])
+def test_connections_need_the_probe_and_runs_that_are_still_coming(
+    bursts, send_early, monkeypatch, gives_way, can_connect
+):
     batch, planned = send_early(), []
 
+    async def probe():
+        return can_connect
+
     async def provide(needs, *_, **__):
-        planned.append([each.calls for each in needs])
+        planned.extend(each.calls for each in needs)
 
     async def connect():
         runs = upcoming.Upcoming(Demand(LoopPlaces(100, lambda *_: 100, lambda _: None)), lambda: None)
@@ -202,8 +207,9 @@ def test_connections_are_planned_only_for_runs_that_are_still_coming(bursts, sen
         runs.reader.shutdown()
 
     monkeypatch.setattr(early_connections, "provide", provide)
+    monkeypatch.setattr(early_connections, "probe", probe)
     asyncio.run(connect())
-    assert planned == [calls]
+    assert planned == ([len(batch.messages)] if can_connect and not gives_way else [])
 
 
 @pytest.mark.thorough
