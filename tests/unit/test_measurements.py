@@ -257,7 +257,7 @@ def test_only_the_figures_of_the_manual_are_saved(run_bench, monkeypatch, capsys
     saved.save("daily", [Figure(name=name, value=1.0, unit="s") for name in (performance.DAILY, "other")], 1)
     for name, result in store.load(store.BENCH).items():
         assert result["figures"]
-        assert {(entry["name"], entry["system"]) for entry in result["figures"]} <= pages.shown_figures(name)
+        assert {(entry["name"], entry["system"]) for entry in result["figures"]} == pages.shown_figures(name)
 
 
 def test_a_long_benchmark_has_only_its_own_number_of_rounds(run_bench, monkeypatch):
