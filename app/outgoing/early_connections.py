@@ -17,15 +17,15 @@ LEAD, CHECK_LEAD = 2.4, 0.05
 """Seconds before the slot at which the first connection is opened, and at which all are checked."""
 
 MARGIN = 0.5
-"""Seconds by which a host's first connection is older than the others, and for which these can then be used.
+"""A host's first connection is so many seconds older than the others. These stay usable for as long after the check.
 
-It is never used, but shows that the host keeps a silent connection for so long. Otherwise the host might close one just
-as its request arrives."""
+The first one is never used, but shows that the host keeps a silent connection for so long. Otherwise the host might
+close one just as its request arrives."""
 
 HANDSHAKE_TIMEOUT = 1.0
 
 LAST_HANDSHAKE_SLACK = 0.2
-"""Seconds by which the last handshake may take longer than the quickest one, and still end before the check."""
+"""The last handshake may take so many seconds longer than the quickest one, and still end before the check."""
 
 PROBE_TIMEOUT = 10.0
 """Seconds that suffice on an overloaded machine."""
