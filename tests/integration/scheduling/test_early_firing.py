@@ -15,7 +15,7 @@ from app.bulk_runs import retries
 from app.db import pools
 from app.dispatch import early_firing
 from app.enums import TaskState
-from app.models import Run
+from app.models import Run, Task
 from app.runs import transitions
 from app.tasks import extra_runs, lifecycle
 from beat import redbeat_entries
@@ -94,6 +94,20 @@ def test_a_part_that_gave_way_is_fired_early_again_if_there_is_time(bursts):
     bursts.look_ahead()
     bursts.commit()
     assert bursts.fired() == ids(others)
+
+
+@pytest.mark.thorough
+def test_a_change_of_many_tasks_ends_the_early_firing_of_their_slot(bursts):
+    tasks = bursts.create(2 * COUNT)
+    bursts.look_ahead()
+    with db.transaction() as session:
+        session.execute(update(Task).values(description="the first batch of a bulk action"))
+    bursts.wait_for_parts(0)
+    bursts.look_ahead()
+    assert not bursts.beat.forerunner.parts
+    bursts.move_to(bursts.slot)
+    bursts.beat.tick()
+    assert bursts.fired() == ids(tasks)
 
 
 @pytest.mark.thorough
