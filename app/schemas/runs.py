@@ -112,7 +112,7 @@ class RunSchema(RowSchema):
     )
     attempt = fields.Integer(metadata={"description": "The number of its current or last attempt, from 1."})
     worker = fields.String(allow_none=True, metadata={"description": "The worker of that attempt."})
-    fired_at = Time(metadata={"description": "When Punctual recorded the run."})
+    fired_at = Time(metadata={"description": "When Punctual recorded the run. In a burst, this may be its slot."})
     published_at = Time(allow_none=True, metadata={"description": "When its message was sent to the broker."})
     started_at = Time(allow_none=True, metadata={"description": "When its first attempt started."})
     finished_at = Time(allow_none=True, metadata={"description": "When it ended. null while it is open."})
