@@ -105,6 +105,14 @@ def test_a_preview_is_bounded_in_bytes(send_early):
 
 
 @pytest.mark.thorough
+def test_a_message_cannot_give_a_run_the_arguments_of_another_task(send_early):
+    keys, (_, (first, second, *others)) = read(send_early())
+    assert [each.id for each in attempts.preview(keys, [second, first, *others], 10**6)] == [
+        key.run for key in keys[2:]
+    ]
+
+
+@pytest.mark.thorough
 def test_an_early_message_with_too_few_tasks_is_refused(send_early):
     (args, _, _), headers = envelopes.envelope(send_early(), "beat")
     args[0]["tasks"].pop()
