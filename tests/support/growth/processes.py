@@ -69,7 +69,7 @@ def _turn(meter, thread):
             thread.work()
     else:
         with meter.case(f"beat: {thread.name}"):
-            thread.step()
+            (thread.search if thread.name == "forerunner" else thread.step)()
         thread.publisher.close()
 
 
