@@ -168,6 +168,21 @@ def test_tasks_that_depend_on_more_than_their_row_are_fired_at_the_slot(bursts, 
     assert {run.task_id for run in bursts.runs() if run.state == "queued"} == ids([*plain, of_app, busy])
 
 
+@pytest.mark.thorough
+def test_tasks_with_a_calendar_or_an_interval_from_the_end_are_fired_at_the_slot(bursts, client):
+    assert client.put("/api/v1/calendars/always", json={"weekend": []}).status_code == 201
+    plain = bursts.create(MIN_TASKS)
+    hourly = {"type": "interval", "every": 3600, "anchor": bursts.slot.isoformat()}
+    others = bursts.create(1, schedule=hourly | {"from_end": True}, overlap="skip")
+    daily = {"type": "rrule", "rule": "FREQ=DAILY", "starts": bursts.slot.isoformat(), "timezone": "UTC"}
+    others += bursts.create(1, schedule=daily | {"calendar": "always"})
+    bursts.look_ahead()
+    bursts.commit()
+    assert bursts.fired() == ids(plain)
+    bursts.beat.tick()
+    assert bursts.fired() == ids(plain + others)
+
+
 def test_the_next_beat_fires_the_burst_of_one_that_died_before_its_commit(bursts, monkeypatch):
     tasks = bursts.create(COUNT)
     bursts.look_ahead()
