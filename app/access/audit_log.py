@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from enum import StrEnum
+from operator import attrgetter
 from typing import Any
 from uuid import UUID
 
@@ -60,6 +61,8 @@ LOGGED_COLUMNS: dict[type[Row], dict[str, str]] = {
 }
 """The columns that are logged, with their field names in the API."""
 
+_READ_VALUES = {kind: attrgetter(*columns) for kind, columns in LOGGED_COLUMNS.items()}
+
 IS_UNSEALED = AuditEntry.position.is_(None)
 
 _INSERT = insert(AuditEntry).inline()
@@ -79,10 +82,10 @@ def log_changes(session: Session, now: datetime, action: Action, rows: Sequence[
     if actors.current(session) is None:
         yield
         return
-    before = [snapshot(row) for row in rows]
+    before = [_READ_VALUES[type(row)](row) for row in rows]
     yield
     session.flush()
-    changed = [(row, _changed_fields(old, snapshot(row))) for row, old in zip(rows, before, strict=True)]
+    changed = [(row, _changed_fields(row, old)) for row, old in zip(rows, before, strict=True)]
     record(
         session,
         now,
@@ -181,10 +184,13 @@ def digest(entry: JSON) -> str:
     return hashlib.sha256(_canonical_json(hashed_fields).encode()).hexdigest()
 
 
-def _changed_fields(before: JSON, after: JSON) -> BeforeAfter | None:
-    """Return the fields that differ, before and after, or None if all are equal."""
-    names = [name for name, value in after.items() if not json_values.is_equal(value, before[name])]
-    return ({name: before[name] for name in names}, {name: after[name] for name in names}) if names else None
+def _changed_fields(row: Row, earlier: Sequence[Any]) -> BeforeAfter | None:
+    """Return the fields that differ from their earlier values, before and after, or None if all are equal."""
+    before, after = {}, {}
+    for name, old, new in zip(LOGGED_COLUMNS[type(row)].values(), earlier, _READ_VALUES[type(row)](row), strict=True):
+        if old is not new and not json_values.is_equal(_to_json(old), _to_json(new)):
+            before[name], after[name] = _to_json(old), _to_json(new)
+    return (before, after) if after else None
 
 
 def _masked(fields: JSON | None) -> JSON | None:

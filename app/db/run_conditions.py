@@ -75,14 +75,19 @@ def attempts_table(**extra: TypeEngine[Any]) -> TableValuedAlias:
 
 
 def attempts_values(references: Sequence[RunReference], **extra: Iterable[Any]) -> dict[str, list[Any]]:
-    """Return the parameters for the table that `attempts_table` returns."""
-    return db.table_values(
+    """Return the parameters for the table that `attempts_table` returns.
+
+    Its rows are sorted by id. A statement looks up one after the other, and so locks the runs like `db.lock_rows`.
+    """
+    columns = db.table_values(
         "wanted",
         id=(reference.run for reference in references),
         slot=(reference.slot for reference in references),
         attempt=(reference.attempt for reference in references),
         **extra,
     )
+    order = sorted(range(len(references)), key=lambda index: references[index].run.int)
+    return {name: [values[index] for index in order] for name, values in columns.items()}
 
 
 def is_in(references: FromClause) -> Any:

@@ -8,7 +8,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import RowFactory, dict_row, tuple_row
 from psycopg.types.json import Jsonb
-from sqlalchemy import ClauseElement, CursorResult, Executable, TableValuedAlias, bindparam, func
+from sqlalchemy import ClauseElement, CursorResult, Executable, TableValuedAlias, bindparam, func, select
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
@@ -43,6 +43,16 @@ def execute(session: Session, statement: Executable, parameters: Mapping[str, An
     """Execute a prebuilt statement without the ORM, whose overhead exceeds the round trip."""
     session.flush()
     return session.connection().execute(statement, parameters)
+
+
+def lock_rows(session: Session, model: Any, *conditions: Any) -> int:
+    """Lock rows in the order of their ids, and return their number. Call it before an UPDATE of several of them.
+
+    The UPDATE would lock them in the order of its plan, and could deadlock with any other batch.
+    """
+    locked = select(model.id).where(*conditions).order_by(model.id).with_for_update(of=model, key_share=True)
+    number: int = execute(session, select(func.count()).select_from(locked.subquery()), {}).scalar_one()
+    return number
 
 
 def poll(query: str, *, reads_tables: bool = False) -> dict[str, Any]:

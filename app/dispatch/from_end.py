@@ -50,15 +50,18 @@ def plan_all(session: Session, now: datetime, due: Sequence[TaskLike]) -> list[p
     return [_plan(task, now, ends.get(task.id)) for task in due]
 
 
-def retime(session: Session, now: datetime, locked: TaskLike) -> None:
-    """Set the next slot of a task with `from_end` after an edit or a pause. Its first slot stays, unless it is over."""
-    if not schedule_types.of(locked.schedule).counts_from_end or locked.next_run_at is None:
+def retime(session: Session, now: datetime, locked: Sequence[TaskLike]) -> None:
+    """Set the next slots of tasks with `from_end` after an edit or a pause. A first slot stays, unless it is over."""
+    tasks = [task for task in locked if schedule_types.of(task.schedule).counts_from_end and task.next_run_at]
+    if not tasks:
         return
-    earliest = [now, locked.starts_at or now, schedules.parse_time(locked.schedule["anchor"])]
-    end = _find_ends(session, now, [locked.id]).get(locked.id)
-    earliest.append(end + _every(locked) if end else locked.next_run_at)
-    positions.move_to(locked, _round_up(max(earliest)))
-    positions.set_skips(locked, None)
+    ends = _find_ends(session, now, [task.id for task in tasks])
+    for task in tasks:
+        assert task.next_run_at is not None
+        earliest = [now, task.starts_at or now, schedules.parse_time(task.schedule["anchor"])]
+        earliest.append(ends[task.id] + _every(task) if task.id in ends else task.next_run_at)
+        positions.move_to(task, _round_up(max(earliest)))
+        positions.set_skips(task, None)
 
 
 def _plan(task: TaskLike, now: datetime, end: datetime | None) -> planning.Plan:

@@ -63,6 +63,7 @@ class AuditEntry(Base):
     """A change by a person or an app. A row is only updated once, when a chore adds it to the hash chain."""
 
     __tablename__ = "audit"
+    is_updated_in_batches = True
 
     id: Mapped[int] = mapped_column(BigInteger, Identity(always=True), primary_key=True)
     at: Mapped[datetime]

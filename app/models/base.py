@@ -2,7 +2,7 @@
 
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any
+from typing import Any, ClassVar
 
 from sqlalchemy import (
     CheckConstraint,
@@ -27,6 +27,9 @@ UNSUCCESSFUL_STATES = ", ".join(f"'{state}'" for state in sorted(enums.UNSUCCESS
 
 class Base(DeclarativeBase):
     """Names all constraints, so that migrations can refer to them, and uses time zones for all times."""
+
+    is_updated_in_batches: ClassVar[bool] = False
+    """See `app.db.batched_updates`. Lock such rows before changing them, because they are written in any order."""
 
     metadata = MetaData(
         naming_convention={

@@ -84,7 +84,8 @@ def from_row(session: Session, row: Row[*tuple[Any, ...]]) -> TaskHealth:
 _FIELDS = [field.name for field in fields(TaskHealth)]
 
 # An incident that was never reopened began with the first failure after a success. So the search for that success
-# starts there, and need not read the failed runs.
+# starts there, and need not read the failed runs. OFFSET keeps the lookups by key: when an outage begins, the
+# statistics promise no open incident, and PostgreSQL would join all of them with all runs of their slot.
 _HEALTH = text(f"""
     SELECT
         tasks.id,
@@ -133,13 +134,18 @@ _HEALTH = text(f"""
             THEN tasks.queue
         END AS unserved_queue
     FROM tasks
-    LEFT JOIN incidents AS failing
-        ON failing.task_id = tasks.id AND failing.kind = 'failed' AND failing.closed_at IS NULL
-    LEFT JOIN runs AS last_failure
-        ON last_failure.task_id = failing.task_id AND last_failure.scheduled_for = failing.last_slot
-    LEFT JOIN incidents AS auto_pause
-        ON auto_pause.task_id = tasks.id AND auto_pause.kind = 'paused' AND auto_pause.closed_at IS NULL
-            AND tasks.state = 'paused'
+    LEFT JOIN LATERAL (
+        SELECT occurrences, note, reopened, scheduled_for, last_slot
+        FROM incidents WHERE task_id = tasks.id AND kind = 'failed' AND closed_at IS NULL OFFSET 0
+    ) AS failing ON true
+    LEFT JOIN LATERAL (
+        SELECT id, error FROM runs WHERE task_id = tasks.id AND scheduled_for = failing.last_slot OFFSET 0
+    ) AS last_failure ON true
+    LEFT JOIN LATERAL (
+        SELECT last_seen_at
+        FROM incidents WHERE task_id = tasks.id AND kind = 'paused' AND closed_at IS NULL AND tasks.state = 'paused'
+        OFFSET 0
+    ) AS auto_pause ON true
     LEFT JOIN LATERAL (
         SELECT actor, actor_name, at, action
         FROM audit

@@ -1,13 +1,13 @@
 """Queries for runs and their attempts."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import Select, Subquery, Uuid, exists, func, select, true
+from sqlalchemy import ARRAY, ColumnElement, Select, Subquery, Uuid, any_, cast, exists, func, literal, select, true
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, shards
@@ -16,7 +16,7 @@ from app.db import run_conditions
 from app.enums import OPEN, RunState
 from app.models import Attempt, Incident, Run, Task
 from app.queries import pagination
-from app.queries.matching import letter_case, task_terms
+from app.queries.matching import letter_case, run_tasks, task_terms
 from app.queries.output import Output, output
 from app.queries.pagination import Order, Page
 from app.queries.tasks import find_task
@@ -26,6 +26,9 @@ ERROR_SHOWN = 200
 
 MAX_SORTED = 1_000
 """Up to so many open runs are sorted for a list. With more, a page fills sooner if runs are read newest first."""
+
+AmongTasks = Callable[[Any], ColumnElement[bool]]
+"""Returns the condition that a column has the id of one of some tasks."""
 
 NEWEST_SLOT = Order(column=Run.scheduled_for, ascending=False, parse=pagination.parse_time)
 
@@ -65,22 +68,38 @@ def _looks_up_tasks(session: Session, filters: Mapping[str, Any]) -> bool:
     """
     actor = actors.current(session)
     is_restricted = actor is not None and actor.is_restricted
-    return filters.get("task_id") is None and (is_restricted or filters.get("cause") is not None)
+    is_by_task = filters.get("q") or filters.get("target") or filters.get("cause") is not None
+    return filters.get("task_id") is None and (is_restricted or bool(is_by_task))
+
+
+def _narrow(session: Session, filters: Mapping[str, Any]) -> tuple[Select[Run], list[UUID] | None]:
+    """Return `matching_runs`, and their tasks if a name or a target selects few. PostgreSQL can then look these up."""
+    query = matching_runs(**filters)
+    q, target = filters.get("q"), filters.get("target")
+    if filters.get("task_id") is not None or not (q or target):
+        return query, None
+    task_ids = run_tasks.find(session, q, target)
+    if task_ids is not None:
+        return query.where(Run.task_id == any_(literal(task_ids, ARRAY(Uuid())))), task_ids
+    if shards.others():  # see `_looks_up_tasks`
+        query = query.where(exists().where(Task.id == Run.task_id))
+    return query, None
 
 
 def _page(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
-    query = matching_runs(**filters)
+    query, task_ids = _narrow(session, filters)
     states = {filters.get("state"), *filters.get("states", ())} - {None}
     if _are_few_and_open(session, states):
         # No index has this order. After a burst, the statistics still promise many open runs, so PostgreSQL would read
         # the whole history by slot in the hope of an early match.
         query = query.order_by(func.coalesce(Run.scheduled_for, Run.scheduled_for).desc())
-    elif filters.get("task_id") is None and (candidates := task_terms.candidates(session)).are_few:
+    elif filters.get("task_id") is None and (tasks := _few_tasks(session, task_ids)) is not None:
         # other states are rare, so their own indexes are quicker than a search in the long history of a task
         is_frequent = states <= {RunState.SUCCEEDED}
-        if is_frequent or _have_few_runs(session, candidates):
-            ids = _first_ids(pagination.following(query, NEWEST_SLOT, Run.id, after), candidates, limit + 1)
-            query = query.where(Run.id == func.any(func.array(ids.scalar_subquery())))
+        if is_frequent or _have_few_runs(session, tasks):
+            unnarrowed = pagination.following(matching_runs(**filters), NEWEST_SLOT, Run.id, after)
+            ids = _first_ids(unnarrowed, tasks, limit + 1)
+            query = matching_runs(**filters).where(Run.id == func.any(func.array(ids.scalar_subquery())))
     return pagination.page(session, query, NEWEST_SLOT, Run.id, limit, after)
 
 
@@ -93,13 +112,22 @@ def _are_few_and_open(session: Session, states: set[Any]) -> bool:
     return db.execute(session, in_index.offset(MAX_SORTED).limit(1), {}).first() is None
 
 
-def _have_few_runs(session: Session, candidates: task_terms.Candidates) -> bool:
-    of_tasks = select(Run.task_id).where(candidates.include(Run.task_id)).order_by(Run.task_id)
+def _few_tasks(session: Session, task_ids: list[UUID] | None) -> AmongTasks | None:
+    """Return the condition for the tasks of a list, if its filters or the actor's restrictions select few."""
+    if task_ids is not None:
+        hidden_ids = select(literal(task_ids, ARRAY(Uuid()))).scalar_subquery()  # see `Candidates.include`
+        return lambda column: column == any_(cast(hidden_ids, ARRAY(Uuid())))
+    candidates = task_terms.candidates(session)
+    return candidates.include if candidates.are_few else None
+
+
+def _have_few_runs(session: Session, tasks: AmongTasks) -> bool:
+    of_tasks = select(Run.task_id).where(tasks(Run.task_id)).order_by(Run.task_id)
     return db.execute(session, of_tasks.offset(task_terms.MAX_CANDIDATES).limit(1), {}).first() is None
 
 
-def _first_ids(newest_first: Select[Run], candidates: task_terms.Candidates, limit: int) -> Select[Any]:
-    """Return a query for the first runs of a restricted actor. It reads no runs of other tasks, and few of each task.
+def _first_ids(newest_first: Select[Run], among: AmongTasks, limit: int) -> Select[Any]:
+    """Return a query for the first runs of some tasks. It reads no runs of other tasks, and few of each task.
 
     The first `limit` runs belong to the `limit` tasks that ran last.
     """
@@ -111,17 +139,20 @@ def _first_ids(newest_first: Select[Run], candidates: task_terms.Candidates, lim
         query = select(tasks.c.task_id, last.c.id).join_from(tasks, last, true())
         return query.order_by(last.c.scheduled_for.desc(), last.c.id.desc()).limit(limit)
 
-    visible_tasks = select(Task.id.label("task_id")).where(candidates.include()).subquery()
+    visible_tasks = select(Task.id.label("task_id")).where(among(Task.id)).subquery()
     return select(newest(newest(visible_tasks, 1).subquery(), limit).subquery().c.id)
 
 
 def count_runs(session: Session, maximum: int, **filters: Any) -> int:
     """Return the number of runs with the filters of `matching_runs`, at most `maximum`."""
-    found = matching_runs(**filters).with_only_columns(Run.id).limit(maximum)
-    query = select(func.count()).select_from(found.subquery())
+
+    def count(shard: Session) -> int:
+        found = _narrow(shard, filters)[0].with_only_columns(Run.id).limit(maximum)
+        return shard.scalar(select(func.count()).select_from(found.subquery())) or 0
+
     if not _looks_up_tasks(session, filters):
-        return session.scalar(query) or 0
-    return min(maximum, sum(shards.ask_each(session, lambda each: each.scalar(query) or 0)))
+        return count(session)
+    return min(maximum, sum(shards.ask_each(session, count)))
 
 
 def matching_runs(

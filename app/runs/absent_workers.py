@@ -8,9 +8,9 @@ from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.db import run_conditions
-from app.enums import Catchup, Reason
+from app.enums import CLAIMABLE, Catchup, Reason
 from app.messages import SYSTEM_PREFIX
-from app.models import TaskLike
+from app.models import Run, TaskLike
 from app.monitoring import canary_runs, nodes
 from app.runs import expiry
 
@@ -33,6 +33,8 @@ def skip_older(session: Session, now: datetime, locked: Sequence[TaskLike]) -> b
     task_ids = [task.id for task in tasks if task.queue in unserved]
     if not task_ids:
         return False
+    is_unclaimed = Run.finished_at.is_(None) & Run.state.in_(CLAIMABLE)
+    db.lock_rows(session, Run, Run.task_id.in_(task_ids), is_unclaimed)
     skipped = db.execute(session, _SKIP_OLDER, db.table_values("wanted", id=task_ids) | {"since": since}).all()
     expiry.report_skipped(session, skipped, Reason.MISSED, NOTE)
     return bool(skipped)

@@ -116,21 +116,23 @@ _FIND_KEEPING = select(_wanted.c.id).where(or_(_HAS_NO_WORKER, _IS_CATCHING_UP))
 
 # This races with `publish_held`. The UPDATE checks the locked row again, so a run that was sent meanwhile stays.
 _SKIP_OLDEST = text(f"""
+    WITH oldest AS (
+        SELECT held.id, slot
+        FROM unnest(CAST(:wanted_id AS uuid[])) AS wanted (id)
+        JOIN tasks ON tasks.id = wanted.id,
+        LATERAL (
+            SELECT id, scheduled_for AS slot, coalesce(due_at, scheduled_for) AS due_at,
+                row_number() OVER (ORDER BY scheduled_for DESC) AS position
+            FROM runs
+            WHERE task_id BETWEEN wanted.id AND wanted.id AND waits_for = 'run' AND NOT {run_conditions.IS_MANUAL_RETRY}
+        ) AS held
+        WHERE position > CASE WHEN predecessor_id IS NULL THEN {policies.MAX_CATCHUP} ELSE {MAX_OUTCOMES} END
+            OR held.due_at < :now - greatest(catchup_window, {db.interval(policies.START_TOLERANCE)})
+                AND catchup_window IS NOT NULL
+        ORDER BY held.id -- the order of locks, see `db.lock_rows`
+    )
     UPDATE runs SET state = 'skipped', reason = 'missed', waits_for = NULL, finished_at = :now
-    FROM unnest(CAST(:wanted_id AS uuid[])) AS wanted (id)
-    JOIN tasks ON tasks.id = wanted.id,
-    LATERAL (
-        SELECT id, scheduled_for AS slot, coalesce(due_at, scheduled_for) AS due_at,
-            row_number() OVER (ORDER BY scheduled_for DESC) AS position
-        FROM runs
-        WHERE task_id BETWEEN wanted.id AND wanted.id AND waits_for = 'run' AND NOT {run_conditions.IS_MANUAL_RETRY}
-    ) AS held
-    WHERE runs.id = held.id AND scheduled_for = slot
-        AND CASE
-            WHEN position > CASE WHEN predecessor_id IS NULL THEN {policies.MAX_CATCHUP} ELSE {MAX_OUTCOMES} END
-                OR held.due_at < :now - greatest(catchup_window, {db.interval(policies.START_TOLERANCE)})
-                    AND catchup_window IS NOT NULL
-            THEN waits_for = 'run'
-        END
+    FROM oldest
+    WHERE runs.id = oldest.id AND scheduled_for = slot AND CASE WHEN scheduled_for = slot THEN waits_for = 'run' END
     RETURNING runs.id, task_id, scheduled_for, attempt, runs.queue, 'run' AS waits_for
 """)  # noqa: S608 - constants

@@ -251,11 +251,13 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
     This must be a single UPDATE, because an UPDATE sees the latest state of each row that it changes. It therefore does
     not miss a run that a worker claims or requeues at the same moment.
     """
-    manual_retries.undo(session, Run.task_id.in_(task_ids), Run.finished_at.is_(None), run_conditions.can_overlap(Run))
+    is_open = Run.task_id.in_(task_ids), Run.finished_at.is_(None), run_conditions.can_overlap(Run)
+    db.lock_rows(session, Run, *is_open)
+    manual_retries.undo(session, *is_open)
     running = Run.state == RunState.RUNNING
     updated = session.execute(
         update(Run)
-        .where(Run.task_id.in_(task_ids), Run.finished_at.is_(None), run_conditions.can_overlap(Run))
+        .where(*is_open)
         .values(
             state=case((running, Run.state), else_=RunState.CANCELLED),
             reason=case((running, Run.reason), else_=Reason.OVERLAP),
@@ -274,12 +276,12 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
 
 def cancel_waiting(session: Session, now: datetime, task_ids: Collection[UUID], reason: Reason) -> None:
     """Cancel all runs of these tasks that no worker has claimed."""
-    manual_retries.undo(session, Run.task_id.in_(task_ids), Run.finished_at.is_(None))
-    updated: Any = session.execute(
-        update(Run)
-        .where(Run.task_id.in_(task_ids), Run.finished_at.is_(None), Run.state.in_(WAITING))
-        .values(state=RunState.CANCELLED, reason=reason, finished_at=now, waits_for=None)
-    )
+    is_unclaimed = Run.task_id.in_(task_ids), Run.finished_at.is_(None), Run.state.in_(WAITING)
+    if not db.lock_rows(session, Run, *is_unclaimed):
+        return
+    manual_retries.undo(session, *is_unclaimed)
+    cancelled = {"state": RunState.CANCELLED, "reason": reason, "finished_at": now, "waits_for": None}
+    updated: Any = session.execute(update(Run).where(*is_unclaimed).values(cancelled))
     db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, reason, updated.rowcount))
 
 

@@ -57,8 +57,9 @@ def give_back(session: Session, now: datetime, source: str, until: datetime | No
         return False
     # This races with the claim of a process that is still running. The UPDATE checks each locked row again. So either
     # the claim is refused, or the run stays and counts as sent.
-    statement = update(Run).where(Run.task_id.in_(task.id for task in tasks), SourceEntry.task_id == Run.task_id)
-    statement = statement.where(_IS_UNSENT, _OF_ENTRY).returning(Run.task_id, Run.scheduled_for)
+    is_unsent = Run.task_id.in_([task.id for task in tasks]), SourceEntry.task_id == Run.task_id, _IS_UNSENT, _OF_ENTRY
+    db.lock_rows(session, Run, *is_unsent)
+    statement = update(Run).where(*is_unsent).returning(Run.task_id, Run.scheduled_for)
     if until is not None:
         statement = statement.where(Run.scheduled_for <= until)
     statement = statement.values(state=RunState.CANCELLED, reason=Reason.PAUSED, finished_at=now, waits_for=None)

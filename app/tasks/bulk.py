@@ -15,7 +15,7 @@ from app.models import Task
 from app.obstacles import inspection
 from app.tasks import chains, lifecycle
 from app.tasks.checks import consequences
-from app.tasks.pauses import stops
+from app.tasks.pauses import paused_slots, stops
 
 Fields = Mapping[str, Any]
 
@@ -26,7 +26,7 @@ TIME_LIMIT = 2.0
 """Seconds after which `resume` stops and reports that tasks are left."""
 
 RESUME_STEP = 5
-"""Number of tasks to resume before TIME_LIMIT is checked again."""
+"""Number of followers with backlogs to resume before TIME_LIMIT is checked again."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,28 +75,41 @@ def pause(
     query = _matching(session, filters, TaskState.ACTIVE, is_unpaused)
     if dry_run:
         return _dry_result(session, query)
-    tasks, more = _lock(session, query)
     is_of_all = not any(value for name, value in filters.items() if name != "state")
-    maintenance = None
     if note and is_of_all:
-        maintenance = since
-        is_timed = (Task.state == TaskState.PAUSED) & Task.resumes_at.is_not(None) & Task.note.is_distinct_from(note)
-        # a call that pauses no task must not replace the maintenance that has paused them all
-        is_unmarked = Task.next_maintenance.is_distinct_from(note) if tasks else Task.next_maintenance.is_(None)
-        timed = _matching(session, {}, TaskState.PAUSED, is_timed & is_unmarked)
-        for task in session.scalars(timed.order_by(Task.id).with_for_update()):
-            task.next_maintenance = note
-    lifecycle.pause_all(session, now, tasks, note, until, maintenance)
+        tasks, more = _lock_for_maintenance(session, query, note)
+        lifecycle.pause_all(session, now, tasks, note, until, since)
+    else:
+        tasks, more = _lock(session, query)
+        lifecycle.pause_all(session, now, tasks, note, until)
     return BulkResult(tasks=len(tasks), more=more)
 
 
+def _lock_for_maintenance(session: Session, query: Select[Task], note: str) -> tuple[Sequence[Task], bool]:
+    """Like `_lock`. Also let the tasks with a timed pause join the maintenance at its end."""
+    is_timed = (Task.state == TaskState.PAUSED) & Task.resumes_at.is_not(None) & Task.note.is_distinct_from(note)
+    timed = _matching(session, {}, TaskState.PAUSED, is_timed & Task.next_maintenance.is_distinct_from(note))
+    timed_ids = session.scalars(timed.with_only_columns(Task.id)).all()
+    if not timed_ids:
+        return _lock(session, query)
+    db.lock_rows(session, Task, queries.task_filter(ids=[*timed_ids, *_first_ids(session, query)]))
+    tasks, more = _lock(session, query)
+    for task in session.scalars(timed.with_for_update()):
+        # a call that pauses no task must not replace the maintenance that has paused them all
+        if tasks or task.next_maintenance is None:
+            task.next_maintenance = note
+    return tasks, more
+
+
 def change_maintenance(
-    session: Session, now: datetime, note: str, until: datetime | None, since: lifecycle.Since
+    session: Session, now: datetime, note: str, until: datetime | None, since: lifecycle.Since, *, dry_run: bool = False
 ) -> BulkResult:
     """Change when and how the tasks of a maintenance resume."""
     lifecycle.check_until(now, until)
     query = _matching(session, {"maintenance": note}, TaskState.PAUSED)
     differs = Task.resumes_at.is_distinct_from(until) | (Task.maintenance != since)
+    if dry_run:
+        return _dry_result(session, query.where(differs))
     tasks, more = _lock(session, query.where(differs))
     lifecycle.pause_all(session, now, tasks, note, until, since)
     return BulkResult(tasks=len(tasks), more=more)
@@ -111,12 +124,26 @@ def resume(
         return _dry_result(session, query)
     tasks, more = _lock(session, query)
     deadline = clock.monotonic() + TIME_LIMIT
-    for count in range(0, len(tasks), RESUME_STEP):
-        if clock.monotonic() > deadline:  # skipping the slots of a long pause takes long
-            return BulkResult(tasks=count, more=True, warnings=inspection.summarize(session, tasks[:count]))
-        step = tasks[count : count + RESUME_STEP]
+    resumed, with_backlogs = [], []
+    for task in tasks:
+        if clock.monotonic() > deadline:  # counting the slots of a long pause takes long
+            break
+        catches_up = lifecycle.catches_up(task, since)
+        if catches_up and paused_slots.may_have_backlog(task):
+            with_backlogs.append(task)
+            continue
+        if not catches_up:
+            paused_slots.prepare(session, now, task)
+        resumed.append(task)
+    lifecycle.resume_all(session, now, resumed, since)
+    for first in range(0, len(with_backlogs), RESUME_STEP):
+        if resumed and clock.monotonic() > deadline:
+            break
+        step = with_backlogs[first : first + RESUME_STEP]
         lifecycle.resume_all(session, now, step, since)
-    return BulkResult(tasks=len(tasks), more=more, warnings=inspection.summarize(session, tasks))
+        resumed += step
+    more = more or len(resumed) < len(tasks)
+    return BulkResult(tasks=len(resumed), more=more, warnings=inspection.summarize(session, resumed))
 
 
 def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = False) -> BulkResult:
@@ -126,11 +153,12 @@ def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = 
     if dry_run:
         chains.require_unfollowed(session, matching, spared=matching)
         return _dry_result(session, query)
-    tasks, more = _lock(session, query)
+    task_ids = _first_ids(session, query)
+    more = len(task_ids) > MAX_BULK
     if more:  # followers first, so that none is left without its predecessor between two calls
         chains.require_unfollowed(session, matching, spared=matching)
-        deletable = find_deletable(session, filters, MAX_BULK)
-        tasks, _ = _lock(session, query.where(Task.id.in_(deletable)))
+        task_ids = find_deletable(session, filters, MAX_BULK)
+    tasks, _ = _lock(session, query.where(Task.id.in_(task_ids)))
     lifecycle.delete_all(session, now, tasks)
     chains.require_unfollowed(session, [task.id for task in tasks])
     return BulkResult(tasks=len(tasks), more=more, warnings=consequences.join(consequences.of_deletion(session, tasks)))
@@ -179,6 +207,11 @@ def _lock(session: Session, query: Select[Task]) -> tuple[Sequence[Task], bool]:
     first_tasks = query.order_by(Task.id).limit(MAX_BULK + 1)
     tasks = session.scalars(first_tasks.with_for_update()).all()
     return tasks[:MAX_BULK], len(tasks) > MAX_BULK
+
+
+def _first_ids(session: Session, query: Select[Task]) -> Sequence[UUID]:
+    """Return the tasks that `_lock` would lock."""
+    return session.scalars(query.with_only_columns(Task.id).order_by(Task.id).limit(MAX_BULK + 1)).all()
 
 
 def _dry_result(session: Session, query: Select[Task]) -> DryResult:

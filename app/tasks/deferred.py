@@ -8,7 +8,7 @@ from uuid import UUID
 from sqlalchemy import ARRAY, Text, Uuid, any_, literal, select, update
 from sqlalchemy.orm import Session
 
-from app import errors, messages, schemas, settings
+from app import db, errors, messages, schemas, settings
 from app.broker.apps.deferred_calls import DeferredCall
 from app.enums import IN_USE, Reason
 from app.models import Run, Task
@@ -59,6 +59,7 @@ def revoke(session: Session, now: datetime, call_ids: Collection[str]) -> list[D
 def forget(session: Session, calls: Collection[DeferredCall]) -> None:
     """Let later revocations ignore these calls, because a chord would count their end twice."""
     is_ended = Task.id == any_(literal([UUID(str(call.key)) for call in calls], ARRAY(Uuid)))
+    db.lock_rows(session, Task, is_ended)
     session.execute(update(Task).where(is_ended).values(call_id=None).execution_options(synchronize_session=False))
 
 

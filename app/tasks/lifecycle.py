@@ -18,9 +18,9 @@ from sqlalchemy.orm.attributes import flag_modified
 from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
 from app.dispatch import firing, from_end, outbox, positions, wakeup
-from app.enums import IN_USE, Action, DisabledReason, Reason, TaskState
+from app.enums import IN_USE, OPEN, WAITING, Action, DisabledReason, Reason, TaskState
 from app.messages import SYSTEM_PREFIX, resource_of
-from app.models import SourceEntry, Task
+from app.models import Run, SourceEntry, Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
 from app.tasks import chains, columns, run_masks, sent_back, upcoming
@@ -146,7 +146,7 @@ def change(
             retiming.enter_schedule(task, now, left)
             if must_retime:
                 columns.set_next_slot(task, now, since)
-                from_end.retime(session, now, task)
+                from_end.retime(session, now, [task])
             retiming.follow_jitter(task, now, previous_jitter if keeps_schedule else task.jitter)
             mark_changed(session, task, now)
     except IntegrityError as exc:
@@ -187,11 +187,15 @@ def _destination(task: Task) -> tuple[str, ...]:
 
 
 def _update_open_runs(session: Session, task: Task, fields: Fields, previous_destination: tuple[str, ...]) -> None:
+    has_moved = _destination(task) != previous_destination
+    if has_moved or fields.keys() & {"limit", "priority", "expires"}:
+        states = OPEN if "expires" in fields else WAITING
+        db.lock_rows(session, Run, Run.task_id == task.id, Run.finished_at.is_(None), Run.state.in_(states))
     if fields.keys() & {"limit", "priority"}:
         outbox.update_waiting(session, task)
     if "expires" in fields:
         expiry.update_deadlines(session, task)
-    if _destination(task) != previous_destination:
+    if has_moved:
         outbox.send_again(session, task)
 
 
@@ -333,8 +337,8 @@ def resume_all(
             for task in locked:
                 stops.enable(task)
         enabled = [task for task in locked if task.disabled_reason is None]
-        catching_up = [task for task in enabled if (since or task.maintenance) == "last"]
-        skipping = [task for task in enabled if (since or task.maintenance) != "last"]
+        catching_up = [task for task in enabled if catches_up(task, since)]
+        skipping = [task for task in enabled if not catches_up(task, since)]
         paused_slots.settle(session, now, catching_up, catches_up=True)
         paused_slots.settle(session, now, skipping, catches_up=False)
         for task in enabled:
@@ -345,6 +349,11 @@ def resume_all(
             else:
                 stops.complete(task)
             mark_changed(session, task, now)
+
+
+def catches_up(task: Task, since: Since | None) -> bool:
+    """Return whether the catch-up policy decides about the slots of a pause. Otherwise they are skipped."""
+    return (since or task.maintenance) == "last"
 
 
 def delete(session: Session, now: datetime, task_id: UUID, *, version: int | None = None) -> Task:

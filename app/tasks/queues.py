@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Text, or_, select, update
+from sqlalchemy import Text, or_, select, tuple_, update
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, settings, shards
@@ -91,10 +91,12 @@ def follow_routes(session: Session, now: datetime, routes: Mapping[str, str]) ->
         route = db.parameter_table("route", target=Text(), previous=Text(), queue=Text()).c
         # a one-time task is completed as soon as it has fired
         waiting = select(Run.task_id).where(or_(*(run_conditions.in_state(state) for state in sorted(CLAIMABLE))))
+        may_move = Task.call_id.is_(None) & (models.is_in_use(Task) | Task.id.in_(waiting))
+        previous_routes = [(name, previous[name]) for name in moved]
+        db.lock_rows(session, Task, tuple_(Task.target, Task.queue).in_(previous_routes), may_move)
         statement = (
             update(Task)
-            .where(Task.target == route.target, Task.queue == route.previous)
-            .where(Task.call_id.is_(None), models.is_in_use(Task) | Task.id.in_(waiting))
+            .where(Task.target == route.target, Task.queue == route.previous, may_move)
             .values(queue=route.queue, version=Task.version + 1, updated_at=now)
         )
         db.execute(session, statement, values)

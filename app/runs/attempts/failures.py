@@ -72,11 +72,9 @@ def _lock(session: Session, failures: Sequence[Failure]) -> list[tuple[Failure, 
     """Lock the runs. A run that was rescued in the meantime has another attempt number and is not found."""
     if len(failures) > 1:
         db.join_by_key(session)
-    values = run_conditions.attempts_values([each.reference for each in failures])
+    values = run_conditions.attempts_values([each.reference for each in failures], position=range(len(failures)))
     names = {"external_queues": list(settings.load().external_queues), "built_in": list(BUILT_IN_TARGETS)}
-    return [
-        (failures[row[0] - 1], Facts._make(row[1:])) for row in db.execute(session, _LOCK_RUNS, values | names).all()
-    ]
+    return [(failures[row[0]], Facts._make(row[1:])) for row in db.execute(session, _LOCK_RUNS, values | names).all()]
 
 
 def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = None) -> Run:
@@ -230,7 +228,8 @@ _LOCK_RUNS = text(f"""
             ELSE {policy.DEFAULT_MAX_LOST}
         END,
         backoff, backoff_max, backoff_jitter, pause_after_failures, past.interrupted - past.lost, past.lost
-    FROM unnest({run_conditions.ATTEMPT_ARRAYS}) WITH ORDINALITY AS wanted (id, slot, attempt, position)
+    FROM unnest({run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_position AS integer[]))
+        AS wanted (id, slot, attempt, position)
     JOIN runs ON runs.id = wanted.id AND scheduled_for = slot AND runs.attempt = wanted.attempt
     JOIN tasks ON tasks.id = task_id
     LEFT JOIN targets ON targets.name = runs.target,

@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
-from operator import attrgetter
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -73,13 +72,13 @@ class Rescue(NamedTuple):
 def renew(worker: str, references: Sequence[RunReference]) -> dict[RunReference, Verdict]:
     """Renew all leases of a worker, and return the verdicts about these attempts. Waits for no lock of a run."""
     _HEARTBEAT({"worker": worker})
-    return _verdicts(references, _READ_VERDICTS(run_conditions.attempts_values(references) | {"worker": worker}))
+    return _read_verdicts(references, worker)
 
 
 def lock_reported(session: Session, references: Collection[RunReference]) -> None:
     """Lock these runs in the order of their ids, so that two transactions with reports about them cannot deadlock."""
-    if ordered := sorted(references, key=attrgetter("run")):
-        db.execute(session, _LOCK_REPORTED, run_conditions.attempts_values(ordered))
+    if references:
+        db.execute(session, _LOCK_REPORTED, run_conditions.attempts_values(list(references)))
 
 
 def renew_reported(
@@ -92,7 +91,7 @@ def renew_reported(
     # a late heartbeat must not shorten the lease of an attempt whose next message waits in a queue
     longer = {name: func.greatest(getattr(Run, name), until) for name, until in reported_values(lease).items()}
     db.execute(session, update(Run).where(is_held, is_external).values(longer), values)
-    return _verdicts(references, _READ_VERDICTS(values | {"worker": None}, session))
+    return _read_verdicts(references, None, session)
 
 
 def reported_values(lease: timedelta) -> dict[str, Any]:
@@ -101,8 +100,12 @@ def reported_values(lease: timedelta) -> dict[str, Any]:
     return {"lease_until": until, "app_holds_until": until - MIN_LEASE}
 
 
-def _verdicts(references: Sequence[RunReference], rows: Sequence[Any]) -> dict[RunReference, Verdict]:
-    return dict.fromkeys(references, Verdict.KEEP) | {references[row[0] - 1]: Verdict(row[1]) for row in rows}
+def _read_verdicts(
+    references: Sequence[RunReference], worker: str | None, session: Session | None = None
+) -> dict[RunReference, Verdict]:
+    values = run_conditions.attempts_values(references, position=range(len(references)))
+    rows = _READ_VERDICTS(values | {"worker": worker}, session)
+    return dict.fromkeys(references, Verdict.KEEP) | {references[row[0]]: Verdict(row[1]) for row in rows}
 
 
 def held_by(session: Session, worker: str) -> set[RunReference]:
@@ -202,7 +205,8 @@ _HEARTBEAT = db.DriverStatement(
 _READ_VERDICTS = db.DriverStatement(
     text(f"""
         SELECT position, verdict
-        FROM unnest({run_conditions.ATTEMPT_ARRAYS}) WITH ORDINALITY AS wanted (id, slot, attempt, position)
+        FROM unnest({run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_position AS integer[]))
+            AS wanted (id, slot, attempt, position)
         LEFT JOIN runs ON runs.id = wanted.id AND scheduled_for = slot,
         LATERAL (
             SELECT CASE

@@ -6,13 +6,13 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import text, update
+from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db, errors
 from app.dispatch import followers, from_end, planning, positions, wakeup
 from app.enums import Catchup, Reason, Trigger
-from app.models import Run, Task
+from app.models import Task
 from app.runs import expiry, kept_slots, transitions
 from app.runs.apps import resends
 from app.schedules import counting, policies
@@ -35,24 +35,20 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
 
     With `catches_up`, leave these slots to the catch-up policy instead.
     """
-    shared: dict[Hashable, _Skipped] = {}
-    advanced = []
     if paused_followers := [task for task in locked if task.predecessor_id]:
         _settle_followers(session, now, paused_followers, catches_up=catches_up)
+    counting_from_end, with_one_slot, advanced = [], [], []
     for task in locked:
-        retiming.retime_locked(session, now, task)
-        if task.next_run_at is None or task.next_run_at > now:
+        if not _has_missed(session, now, task):
             continue
         if schedule_types.of(task.schedule).counts_from_end:
-            # it has missed no slot, and continues once its interval is over
-            from_end.retime(session, now, task)
+            counting_from_end.append(task)  # it has missed no slot, and continues once its interval is over
         elif one_time.has_one_slot(task, now):
-            _run_missed_slot(session, now, task, task.next_run_at)
+            with_one_slot.append(task)
         elif not catches_up:
-            key = planning.timing(task)
-            if key not in shared:
-                shared[key] = _skip(task, task.next_run_at, now)
-            advanced.append((task, shared[key]))
+            advanced.append((task, _find_skipped(session, now, task)))
+    from_end.retime(session, now, counting_from_end)
+    _run_missed_slots(session, now, with_one_slot)
     runs = [
         transitions.NewRun(
             id=transitions.make_run_id(task.id, skipped.slot),
@@ -70,6 +66,22 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
         positions.move_to(task, skipped.next_slot)
 
 
+def prepare(session: Session, now: datetime, locked: Task) -> None:
+    """Count the slots that `settle` will skip. This is its slow part, so a caller can stop at a time limit."""
+    if _has_missed(session, now, locked) and not one_time.is_one_time(locked.schedule):
+        _find_skipped(session, now, locked)
+
+
+def may_have_backlog(task: Task) -> bool:
+    """Return whether `settle` may record many runs for a task that catches up."""
+    return task.predecessor_id is not None and task.catchup_policy == Catchup.ALL
+
+
+def _has_missed(session: Session, now: datetime, task: Task) -> bool:
+    retiming.retime_locked(session, now, task)
+    return task.next_run_at is not None and task.next_run_at <= now
+
+
 def has_future(task: Task, now: datetime) -> bool:
     """Return whether a task may get another slot, or waits to be run by hand."""
     if not schedule_types.of(task.schedule).has_slots:
@@ -79,21 +91,38 @@ def has_future(task: Task, now: datetime) -> bool:
     return bool(task.next_run_at or task.predecessor_id) or planning.may_get_slots(task, now)
 
 
-def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime) -> None:
-    """Run the only slot of a paused task."""
+def _run_missed_slots(session: Session, now: datetime, tasks: Sequence[Task]) -> None:
+    """Run the only slot of each paused task."""
+    runs = [_only_run(task, now) for task in tasks]
+    recorded = transitions.record(session, now, runs)
+    started = [run for run in runs if run.id in recorded and not run.skipped]
+    _set_due_at(session, now, started)
+    _send(session, started)
+    for task, run in zip(tasks, runs, strict=True):
+        positions.note_fired(task, run.slot, runs=int(run.id in recorded and not run.skipped))
+        positions.move_to(task, None)
+
+
+def _only_run(task: Task, now: datetime) -> transitions.NewRun:
+    slot = task.next_run_at
+    assert slot is not None
     run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.SCHEDULE)
     run = run._replace(planned_for=planning.timetable(task, now).planned_for(slot))
-    runs = 0
     if name := (task.skips or {}).get(policies.skip_key(slot)):
-        transitions.record(session, now, [run._replace(skipped=Reason.BY_USER, skipped_by=name)])
-    elif policies.has_expired(slot, task.expires, now):
-        transitions.record(session, now, [run._replace(skipped=Reason.EXPIRED)])
-    elif transitions.record(session, now, [run]):
-        _set_due_at(session, now, [run])
-        _send(session, [run])
-        runs = 1
-    positions.note_fired(task, slot, runs=runs)
-    positions.move_to(task, None)
+        return run._replace(skipped=Reason.BY_USER, skipped_by=name)
+    if policies.has_expired(slot, task.expires, now):
+        return run._replace(skipped=Reason.EXPIRED)
+    return run
+
+
+def _find_skipped(session: Session, now: datetime, task: Task) -> _Skipped:
+    """Compute the result once for the tasks of a transaction that share their slots."""
+    assert task.next_run_at is not None
+    known: dict[Hashable, _Skipped] = session.info.setdefault("skipped_slots", {})
+    key = now, planning.timing(task)
+    if key not in known:
+        known[key] = _skip(task, task.next_run_at, now)
+    return known[key]
 
 
 def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
@@ -109,7 +138,7 @@ def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
 def _settle_followers(session: Session, now: datetime, tasks: Sequence[Task], *, catches_up: bool) -> None:
     """Plan the slots that followers have skipped in this pause again, if they catch up or their chains run once."""
     followers.record_paused(session, now, tasks)
-    paused = {task: session.execute(_FIND_PAUSED_OUTCOMES, {"task": task.id}).all() for task in tasks}
+    paused = _find_paused_outcomes(session, tasks, catches_up=catches_up)
     one_time_ids = chains.find_one_time(session, [task for task in tasks if len(paused[task]) == 1])
     due: dict[Task, list[followers.Outcome]] = defaultdict(list)
     for task, outcomes in paused.items():
@@ -131,6 +160,16 @@ def _settle_followers(session: Session, now: datetime, tasks: Sequence[Task], *,
     _send(session, runs)
 
 
+def _find_paused_outcomes(session: Session, tasks: Sequence[Task], *, catches_up: bool) -> dict[Task, list[Any]]:
+    """Return the newest skipped outcomes of each follower. Two are enough to show that a chain has run again."""
+    numbers = [kept_slots.MAX_OUTCOMES if catches_up and may_have_backlog(task) else 2 for task in tasks]
+    values = db.table_values("wanted", id=(task.id for task in tasks), number=numbers)
+    by_id = defaultdict(list)
+    for row in db.execute(session, _FIND_PAUSED_OUTCOMES, values):
+        by_id[row.id].append(row)
+    return {task: by_id[task.id] for task in tasks}
+
+
 def _keep(task: Task, outcomes: Sequence[Any], now: datetime) -> Sequence[Any]:
     """Return the outcomes that the catch-up policy keeps."""
     if task.catchup_policy == Catchup.NONE:
@@ -143,9 +182,9 @@ def _keep(task: Task, outcomes: Sequence[Any], now: datetime) -> Sequence[Any]:
 
 def _set_due_at(session: Session, now: datetime, runs: Sequence[transitions.NewRun]) -> None:
     """Let runs count as due from now, because a one-time run that a pause has held back is not late."""
-    for run in runs:
-        is_run = (Run.id == run.id) & (Run.scheduled_for == run.slot)
-        db.execute(session, update(Run).where(is_run).values(due_at=now), {})
+    if runs:
+        values = db.table_values("held", id=(run.id for run in runs), slot=(run.slot for run in runs))
+        db.execute(session, _SET_DUE_AT, values | {"now": now})
 
 
 def _send(session: Session, runs: Sequence[transitions.NewRun]) -> None:
@@ -176,8 +215,15 @@ PAUSED_OUTCOMES = """
 """A subquery for a row of `tasks`: the runs of that follower that its present pause or a person has skipped."""
 
 _FIND_PAUSED_OUTCOMES = text(f"""
-    SELECT scheduled_for, due_at, planned_for, reason
-    FROM tasks, LATERAL ({PAUSED_OUTCOMES} LIMIT {kept_slots.MAX_OUTCOMES}) AS outcome
-    WHERE tasks.id = :task
+    SELECT tasks.id, scheduled_for, due_at, planned_for, reason
+    FROM unnest(CAST(:wanted_id AS uuid[]), CAST(:wanted_number AS integer[])) AS wanted (id, number)
+    JOIN tasks ON tasks.id = wanted.id,
+    LATERAL ({PAUSED_OUTCOMES} LIMIT wanted.number) AS outcome
     ORDER BY scheduled_for DESC
 """)  # noqa: S608 - constants
+
+_SET_DUE_AT = text("""
+    UPDATE runs SET due_at = :now
+    FROM unnest(CAST(:held_id AS uuid[]), CAST(:held_slot AS timestamptz[])) AS held (id, slot)
+    WHERE runs.id = held.id AND scheduled_for = slot
+""")

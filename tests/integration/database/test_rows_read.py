@@ -1,13 +1,14 @@
 """First pages, counts and estimates read a small part of large tables."""
 
 from functools import partial
+from uuid import uuid4
 
 import pytest
 from sqlalchemy import select, text
 
 from app import db, queries
 from app.access.actors import Actor
-from app.enums import Health, IncidentKind, Role, TaskState, Via
+from app.enums import Health, IncidentKind, Role, TaskState, Trigger, Via
 from app.forecast import batches
 from app.messages import CANARY
 from app.models import Task
@@ -15,6 +16,7 @@ from app.monitoring import incidents, recovery
 from app.monitoring.statistics import durations
 from app.queries import task_counts
 from app.queries.matching import task_terms
+from app.runs import transitions
 from app.tasks import bulk, lifecycle
 from app.tasks.import_export import definitions
 from app.tasks.system import canary
@@ -167,3 +169,48 @@ def test_the_forecast_reads_each_task_of_a_burst_only_a_few_times(analyze, field
     with db.transaction() as session:
         rows = rows_read(session, partial(batches.read_first, start=db.now(session), minutes=60))
     assert count <= rows < 10 * count
+
+
+DAILY_RUNS = """
+    INSERT INTO runs (id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, attempt, fired_at,
+                      finished_at)
+    SELECT gen_random_uuid(), id, now() - n * interval '1 min' - random() * interval '1 min', name, target, queue,
+        'schedule', 0, 'succeeded', 1, now(), now()
+    FROM tasks, generate_series(1, :count) AS n
+"""
+
+
+def test_the_health_of_a_page_reads_only_its_runs_when_many_tasks_have_just_failed(database, fields):
+    """The statistics promise no open incident, and one run for each slot."""
+    with db.transaction() as session:
+        session.execute(text("TRUNCATE tasks, task_terms, runs, incidents"))
+        now = db.now(session)
+        lifecycle.create_many(session, now, [fields() for _ in range(300)])
+        session.execute(text(DAILY_RUNS), {"count": 30})
+        session.execute(text("ANALYZE tasks, runs, incidents"))
+        failed = lifecycle.create_many(session, now, [fields() for _ in range(500)])
+        runs = [transitions.NewRun(id=uuid4(), task=task, slot=now, trigger=Trigger.SCHEDULE) for task in failed]
+        transitions.record(session, now, runs)
+        problems = [incidents.Problem(task_id=run.task.id, run_id=run.id, slot=now) for run in runs]
+        incidents.report(session, IncidentKind.FAILED, problems)
+        shown = [task.id for task in failed[:50]]
+        rows = rows_read(session, partial(queries.health, task_ids=shown))
+        assert {each.run_id for each in queries.health(session, shown).values()} == {run.id for run in runs[:50]}
+        session.rollback()
+    assert rows < 5 * len(failed)
+
+
+def test_a_search_for_runs_reads_only_those_of_the_matching_tasks(database, fields):
+    searches = [{"q": "JOB-17."}, {"q": "nosuch"}, {"q": "7."}, {"q": "nightly"}, {"target": "debug.fail"}]
+    with db.transaction() as session:
+        session.execute(text("TRUNCATE tasks, task_terms, runs"))
+        items = [fields(name=f"job-{number}.", description="nightly") for number in range(200)]
+        lifecycle.create_many(session, db.now(session), items)
+        session.execute(text(DAILY_RUNS), {"count": 100})
+        session.execute(text("ANALYZE tasks, task_terms, runs"))
+        for search in searches:
+            assert rows_read(session, partial(queries.runs, limit=10, after=None, **search)) < 1_000, search
+        assert rows_read(session, partial(queries.count_runs, maximum=1_000, q="job-17.")) < 200
+        assert queries.count_runs(session, 1_000, q="job-17.") == 100
+        assert len(queries.runs(session, limit=10, after=None, q="7.").items) == 10
+        session.rollback()

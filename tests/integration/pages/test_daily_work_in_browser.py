@@ -43,7 +43,9 @@ def states(client):
     return {task["name"]: task["state"] for task in client.get(TASKS).json["items"]}
 
 
-def test_a_maintenance_spares_other_pauses_and_takes_in_new_tasks(page, client, register):
+def test_a_maintenance_spares_other_pauses_and_takes_in_new_tasks(page, client, register, monkeypatch):
+    monkeypatch.setattr("app.tasks.bulk.MAX_BULK", 1)  # so that each click continues on a progress page
+    monkeypatch.setattr("web.ui.tasks.maintenance.TIME_LIMIT", -1)
     tasks = {name: register(name=name) for name in ("backup", "report", "sync")}
     client.post(f"{TASKS}/{tasks['backup']['id']}/pause", json={"note": "The disk is full."})
     page.get_by_role("link", name="Maintenance").click()

@@ -2,12 +2,17 @@
 
 import re
 from datetime import timedelta
+from html import unescape
 from types import SimpleNamespace
+from urllib.parse import urlencode
 
 import pytest
 from sqlalchemy import update
+from support import terminals
 from support.browsing import HOSTILE, PAGES, Tags, add_node, token
+from support.callers import KEY
 from support.migrations import convert_old_rows
+from werkzeug.datastructures import MultiDict
 
 from app import db
 from app.models import Run, Task
@@ -117,3 +122,55 @@ def test_a_maintenance_can_be_changed_whatever_its_note(browser, client, send, r
     [address] = [attrs["action"] for tag, attrs in form if "pause-all" in attrs.get("action", "")]
     send(address, until="2190-01-01T06:00", active="keep")
     assert [task["resumes_at"] for task in client.get(TASKS).json["items"]] == ["2190-01-01T06:00:00.000Z"]
+
+
+def follow_progress(browser, response):
+    """Send the form of each progress page, as its script does. Return their headings, and the last response."""
+    headings = []
+    while response.status_code == 200:
+        headings += re.findall(r'<h1 id="done">(.*?)</h1>', response.text)
+        action, form = re.search(r'id="continue" method="post" action="(.*?)">(.*?)</form>', response.text, re.S).groups()
+        fields = re.findall(r'name="(.*?)" value="(.*?)">', form, re.S)
+        response = browser.post(unescape(action), data=MultiDict([(name, unescape(value)) for name, value in fields]))
+    return headings, response
+
+
+@pytest.fixture
+def small_steps(monkeypatch):
+    monkeypatch.setattr(bulk, "MAX_BULK", 2)
+    monkeypatch.setattr("web.ui.tasks.maintenance.TIME_LIMIT", -1)
+
+
+def test_one_click_pauses_changes_and_resumes_all_tasks_and_shows_the_progress(
+    browser, client, send, register, small_steps
+):
+    add_node("worker", queues=["default"], processes=2, running=0, versions={})
+    for _ in range(5):
+        register(queue="unserved")
+    headings, _ = follow_progress(browser, send("/tasks/pause-all", note=HOSTILE))
+    assert headings == ["2 of 5 tasks paused", "4 of 5 tasks paused"]
+    assert "5 tasks paused." in browser.get("/").text
+    assert list(paused(client).values()) == [HOSTILE] * 5
+
+    of_maintenance = urlencode({"maintenance": HOSTILE})
+    change = send(f"/tasks/pause-all?{of_maintenance}", until="2090-01-01T06:00", active="keep")
+    assert follow_progress(browser, change)[0] == ["2 of 5 tasks changed", "4 of 5 tasks changed"]
+    assert "Maintenance changed." in browser.get("/").text
+
+    headings, last = follow_progress(browser, send(f"/tasks/resume-all?{of_maintenance}", back="/runs"))
+    assert (headings, last.location) == (["2 of 5 tasks resumed", "4 of 5 tasks resumed"], "/runs")
+    shown = browser.get("/runs").text
+    assert "5 tasks resumed." in shown
+    assert shown.count("No worker") == 3  # the warning of each batch
+    assert paused(client) == {}
+
+
+def test_the_command_shows_its_progress_only_on_a_terminal(url, register, punctual, small_steps, monkeypatch):
+    for _ in range(5):
+        register()
+    assert punctual("tasks", "pause", "--all", "--note", "upgrade", "--yes").output == "paused: 5\n"
+    monkeypatch.setenv("PUNCTUAL_URL", url)
+    monkeypatch.setenv("PUNCTUAL_KEY", KEY)
+    _, text = terminals.call(["tasks", "resume", "--note", "upgrade", "--yes"], 100)
+    assert re.findall(r"[1-5]/5", text) == ["2/5", "4/5", "5/5"]
+    assert text.endswith("resumed: 5\n")

@@ -520,6 +520,7 @@ document.addEventListener("DOMContentLoaded", () => {
   setInterval(refreshPipeline, PIPELINE_INTERVAL);
   document.addEventListener("visibilitychange", refreshPipeline);
   watchFilters();
+  document.getElementById("continue")?.submit();
   if (!asksForPassword()) restoreForm();
   takeStored("held");  // renewal.js leaves it behind if the renewal fails
   document.querySelectorAll(".ending").forEach((log) => { log.scrollTop = log.scrollHeight; });

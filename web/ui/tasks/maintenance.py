@@ -1,11 +1,11 @@
 """Maintenance: pause all tasks with a note, and resume exactly these."""
 
 from collections.abc import Callable
-from datetime import datetime
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 import flask
-from sqlalchemy.orm import Session
 
 from app import clock, errors, schemas
 from app.enums import TaskState
@@ -17,10 +17,41 @@ from web.ui import filters, form_values, rendering
 from web.ui.rendering import blp, page, redirect, redirect_back
 from web.ui.tasks import task_actions
 
-TIME_LIMIT = 20.0
-"""Seconds after which a request stops pausing or resuming tasks, and reports that some are left."""
+TIME_LIMIT = 3.0
+"""Seconds after which a request stops changing tasks, and returns a page that shows the progress and continues."""
 
-Step = Callable[[Session, datetime], bulk.BulkResult]
+Step = Callable[..., bulk.BulkResult]
+
+
+@dataclass(kw_only=True)
+class Progress:
+    """The work of one click, which may take several requests."""
+
+    tasks: int
+    warnings: list[str]
+    end: float
+    is_interrupted: bool = False
+
+    @classmethod
+    def of_request(cls) -> "Progress":
+        form = flask.request.form
+        tasks = max(0, form.get("done", 0, type=int))
+        return cls(tasks=tasks, warnings=form.getlist("warning"), end=clock.monotonic() + TIME_LIMIT)
+
+    def repeat(self, step: Step) -> bool:
+        """Repeat a step, each in its own transaction. Return whether no task is left."""
+        while True:
+            try:
+                result = shard_bulk.change_tasks(step)
+            except errors.Unavailable:
+                if not self.tasks:
+                    raise
+                self.is_interrupted = True  # the earlier batches are committed
+                return False
+            self.tasks += result.tasks
+            self.warnings = [*self.warnings, *result.warnings][: task_actions.MAX_WARNINGS]
+            if not result.more or clock.monotonic() > self.end:
+                return not result.more
 
 
 @blp.get("/maintenance")
@@ -33,20 +64,26 @@ def show_maintenance() -> flask.Response:
 def pause_all() -> flask.Response:
     """Start a maintenance, or change the one with this note. Active tasks join it, unless the form keeps them."""
     form_values.check_action_filters(flask.request.args, ("maintenance",))
+    progress, overview = Progress.of_request(), flask.url_for("ui.overview")
     try:
         note, until, since = _note(), task_actions.pause_end(), task_actions.resume_from() or "now"
-        changed, more = _repeat(partial(bulk.change_maintenance, note=note, until=until, since=since))
-        paused = 0
-        if flask.request.form.get("active") != "keep" and not more:
-            active = {"state": TaskState.ACTIVE}
-            paused, more = _repeat(partial(bulk.pause, filters=active, note=note, until=until, since=since))
+        change = partial(bulk.change_maintenance, note=note, until=until, since=since)
+        if flask.request.form.get("verb") != "paused":
+            if not progress.repeat(change):
+                return _show_unfinished(progress, "changed", change, overview)
+            was_changed, progress.tasks = progress.tasks > 0, 0
+        else:
+            was_changed = False
+        pause = partial(bulk.pause, filters={"state": TaskState.ACTIVE}, note=note, until=until, since=since)
+        if flask.request.form.get("active") != "keep" and not progress.repeat(pause):
+            return _show_unfinished(progress, "paused", pause, overview)
     except errors.Invalid as exc:
+        if "done" in flask.request.form:  # the form's page lies further back
+            raise
         return rendering.back_to_dialog(exc)
-    if paused:
-        message = f"{filters.count(paused, 'task')} paused."
-    else:
-        message = "Maintenance changed." if changed else "Nothing was changed."
-    return redirect(message + _rest(more=more), flask.url_for("ui.overview"))
+    if progress.tasks:
+        return redirect(f"{filters.count(progress.tasks, 'task')} paused.", overview)
+    return redirect("Maintenance changed." if was_changed else "Nothing was changed.", overview)
 
 
 @blp.post("/tasks/resume-all")
@@ -56,9 +93,12 @@ def resume_all() -> flask.Response:
     form_values.check_action_filters(args, ("note", "maintenance", "from"))
     name = "maintenance" if "maintenance" in args else "note"
     note = schemas.load(bulk_schemas.ResumeManySchema(), {"note": args.get(name, "")})["note"]
-    resumed, more = _repeat(partial(bulk.resume, filters={name: note}, since=task_actions.resume_from()))
-    message = f"{filters.count(resumed, 'task')} resumed."
-    return redirect_back(message + _rest(more=more), flask.url_for("ui.all_tasks"))
+    progress, tasks_page = Progress.of_request(), flask.url_for("ui.all_tasks")
+    resume = partial(bulk.resume, filters={name: note}, since=task_actions.resume_from())
+    if not progress.repeat(resume):
+        return _show_unfinished(progress, "resumed", resume, tasks_page)
+    task_actions.flash_warnings(progress.warnings)
+    return redirect_back(f"{filters.count(progress.tasks, 'task')} resumed.", tasks_page)
 
 
 def _note() -> str:
@@ -70,21 +110,16 @@ def _note() -> str:
     return note
 
 
-def _repeat(step: Step) -> tuple[int, bool]:
-    """Repeat a step, each in its own transaction. Return the number of changed tasks, and whether some are left."""
-    total, end = 0, clock.monotonic() + TIME_LIMIT
-    while True:
-        try:
-            result = shard_bulk.change_tasks(step)
-        except errors.Unavailable:
-            if not total:
-                raise
-            return total, True  # the earlier batches are committed
-        total += result.tasks
-        task_actions.flash_warnings(result.warnings)
-        if not result.more or clock.monotonic() > end:
-            return total, result.more
-
-
-def _rest(*, more: bool) -> str:
-    return " There are more. Repeat this for the rest." if more else ""
+def _show_unfinished(progress: Progress, verb: str, step: Step, otherwise: str) -> flask.Response:
+    """Show the progress in a form that repeats this request. After an outage, leave the repetition to the user."""
+    if not progress.is_interrupted:
+        with suppress(errors.Unavailable):
+            left = shard_bulk.change_tasks(partial(step, dry_run=True), is_dry=True)
+            assert isinstance(left, bulk.DryResult)
+            fields = flask.request.form.copy()
+            fields["verb"], fields["done"] = verb, str(progress.tasks)
+            fields.setlist("warning", progress.warnings)
+            return page("progress", verb=verb, done=progress.tasks, total=progress.tasks + left.total, fields=fields)
+    task_actions.flash_warnings(progress.warnings)
+    message = f"{filters.count(progress.tasks, 'task')} {verb}. There are more. Repeat this for the rest."
+    return redirect(message, rendering.safe_address(flask.request.form.get("back")) or otherwise, "lasting")

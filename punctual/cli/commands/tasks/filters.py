@@ -1,7 +1,8 @@
 """Pause, resume or delete one task, or all that match a filter."""
 
+import sys
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import click
 
@@ -142,14 +143,25 @@ def _apply_to_all(console: Console, action: str, body: Json) -> int:
 
     After an error, report how many tasks were already processed.
     """
-    total = 0
+    path, total, warnings = f"/tasks/bulk/{action}", 0, []
     try:
-        while True:
-            response: Json = console.api.post(f"/tasks/bulk/{action}", body)
-            total += int(response["tasks"])
-            console.warn(response.get("warnings", ()))
-            if not response["more"] or not response["tasks"]:
-                return total
+        with ExitStack() as stack:
+            bar = None
+            while True:
+                response: Json = console.api.post(path, body)
+                total += int(response["tasks"])
+                warnings += response.get("warnings", ())
+                if bar is not None:
+                    bar.update(response["tasks"])
+                if not response["more"] or not response["tasks"]:
+                    return total
+                if bar is None and sys.stderr is not None and sys.stderr.isatty():
+                    length = total + console.api.post(path, body | {"dry_run": True})["total"]
+                    label = PAST_TENSES[action]
+                    bar = click.progressbar(length=length, label=label, show_pos=True, file=sys.stderr)
+                    stack.enter_context(bar).update(total)
     except PunctualError:
         console.say(f"{PAST_TENSES[action]} before the error: {total}")
         raise
+    finally:
+        console.warn(warnings)  # after the bar, which would overwrite them
