@@ -84,8 +84,8 @@ def from_row(session: Session, row: Row[*tuple[Any, ...]]) -> TaskHealth:
 _FIELDS = [field.name for field in fields(TaskHealth)]
 
 # An incident that was never reopened began with the first failure after a success. So the search for that success
-# starts there, and need not read the failed runs. OFFSET keeps the lookups by key: when an outage begins, the
-# statistics promise no open incident, and PostgreSQL would join all of them with all runs of their slot.
+# starts there, and need not read the failed runs. OFFSET and BETWEEN keep the lookups by key. When an outage begins, the
+# statistics promise no open incident and one run per slot, so PostgreSQL would join all failures with each other.
 _HEALTH = text(f"""
     SELECT
         tasks.id,
@@ -139,7 +139,10 @@ _HEALTH = text(f"""
         FROM incidents WHERE task_id = tasks.id AND kind = 'failed' AND closed_at IS NULL OFFSET 0
     ) AS failing ON true
     LEFT JOIN LATERAL (
-        SELECT id, error FROM runs WHERE task_id = tasks.id AND scheduled_for = failing.last_slot OFFSET 0
+        SELECT id, error FROM runs
+        WHERE failing.last_slot IS NOT NULL
+            AND (task_id, scheduled_for) BETWEEN (tasks.id, failing.last_slot) AND (tasks.id, failing.last_slot)
+        OFFSET 0
     ) AS last_failure ON true
     LEFT JOIN LATERAL (
         SELECT last_seen_at

@@ -161,7 +161,7 @@ def test_one_click_pauses_changes_and_resumes_all_tasks_and_shows_the_progress(
     assert (headings, last.location) == (["2 of 5 tasks resumed", "4 of 5 tasks resumed"], "/runs")
     shown = browser.get("/runs").text
     assert "5 tasks resumed." in shown
-    assert shown.count("No worker") == 3  # the warning of each batch
+    assert shown.count('class="said lasting"') == 3  # the warning of each batch
     assert paused(client) == {}
 
 
