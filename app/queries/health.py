@@ -84,8 +84,8 @@ def from_row(session: Session, row: Row[*tuple[Any, ...]]) -> TaskHealth:
 _FIELDS = [field.name for field in fields(TaskHealth)]
 
 # An incident that was never reopened began with the first failure after a success. So the search for that success
-# starts there, and need not read the failed runs. OFFSET and BETWEEN keep the lookups by key. When an outage begins, the
-# statistics promise no open incident and one run per slot, so PostgreSQL would join all failures with each other.
+# starts there, and need not read the failed runs. OFFSET and BETWEEN keep the lookups by key. When an outage begins,
+# the statistics promise no open incident and one run per slot, so PostgreSQL would join all failures with each other.
 _HEALTH = text(f"""
     SELECT
         tasks.id,

@@ -4,6 +4,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
+from itertools import pairwise
 from uuid import uuid4
 
 import pytest
@@ -146,7 +147,7 @@ def test_a_maintenance_locks_active_tasks_and_timed_pauses_in_one_order(tasks):
 def test_a_deletion_in_batches_locks_no_task_before_it_has_chosen_its_batch(tasks, monkeypatch):
     monkeypatch.setattr(bulk, "MAX_BULK", 2)
     with db.transaction() as session:
-        for earlier, later in zip(tasks, tasks[1:], strict=False):
+        for earlier, later in pairwise(tasks):
             session.execute(update(Task).where(Task.id == later.id).values(predecessor_id=earlier.id))
     with holding(Task, tasks[0].id), db.transaction() as session:
         assert bulk.delete(session, db.now(session), {}).tasks == 2

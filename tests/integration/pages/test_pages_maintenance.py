@@ -129,8 +129,10 @@ def follow_progress(browser, response):
     headings = []
     while response.status_code == 200:
         headings += re.findall(r'<h1 id="done">(.*?)</h1>', response.text)
-        action, form = re.search(r'id="continue" method="post" action="(.*?)">(.*?)</form>', response.text, re.S).groups()
-        fields = re.findall(r'name="(.*?)" value="(.*?)">', form, re.S)
+        action, form = re.search(
+            r'id="continue" method="post" action="(.*?)">(.*?)</form>', response.text, re.DOTALL
+        ).groups()
+        fields = re.findall(r'name="(.*?)" value="(.*?)">', form, re.DOTALL)
         response = browser.post(unescape(action), data=MultiDict([(name, unescape(value)) for name, value in fields]))
     return headings, response
 

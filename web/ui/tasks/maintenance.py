@@ -68,12 +68,11 @@ def pause_all() -> flask.Response:
     try:
         note, until, since = _note(), task_actions.pause_end(), task_actions.resume_from() or "now"
         change = partial(bulk.change_maintenance, note=note, until=until, since=since)
-        if flask.request.form.get("verb") != "paused":
+        was_changed = False
+        if flask.request.form.get("verb") != "paused":  # otherwise an earlier request has finished this step
             if not progress.repeat(change):
                 return _show_unfinished(progress, "changed", change, overview)
             was_changed, progress.tasks = progress.tasks > 0, 0
-        else:
-            was_changed = False
         pause = partial(bulk.pause, filters={"state": TaskState.ACTIVE}, note=note, until=until, since=since)
         if flask.request.form.get("active") != "keep" and not progress.repeat(pause):
             return _show_unfinished(progress, "paused", pause, overview)
