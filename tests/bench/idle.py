@@ -18,12 +18,11 @@ import psutil
 from pydantic import SecretStr
 
 from app import clock
-from bench import environment, scale
+from bench import environment, local_server, scale
 from bench.figures import Figure
 from deploy import embedded_stores
-from deploy.local import data_folder, supervisor
+from deploy.local import supervisor
 from deploy.local.databases import database, embedded_postgres
-from deploy.local.settings import settings_file
 from punctual import Client
 
 TASKS = scale.count(100)
@@ -92,32 +91,20 @@ def first_run() -> list[Figure]:
 
 @contextmanager
 def _server(*options: str, tasks: int = TASKS) -> Iterator[Server]:
-    port, receiver_port = supervisor.free_port(), supervisor.free_port()
-    env = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "PUNCTUAL_PROGRAMS") if name in os.environ}
-    key = os.environ["PUNCTUAL_ADMIN_KEY"]
-    stored = {"PORT": str(port), "FLOWER_PORT": str(supervisor.free_port()), "PUNCTUAL_ADMIN_KEY": key}
-    stored |= {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on", "PUNCTUAL_SHELL": "on"}
+    receiver_port = supervisor.free_port()
     with embedded_stores.temporary_folder() as data:
-        settings_file.update(data, stored)
-        argv = [sys.executable, "-m", "deploy.local_server", "--data", str(data), *options]
-        program = supervisor.Program(name="server", argv=argv, cwd=environment.ROOT, env=env)
-        process = supervisor.SupervisedProcess(program, lambda _name, line: environment.LAST_OUTPUT.append(line))
-        try:
-            process.start()
-            is_ready = (data / data_folder.CLIENT_SETTINGS).exists
-            supervisor.wait_until(is_ready, [process], timeout=120, name="the server")
-            with (
-                environment.running({"receiver": f"bench.receiver {receiver_port}"}),
-                Client(f"http://127.0.0.1:{port}", key) as api,
-            ):
-                server = Server(psutil.Process(process.pid), api, f"http://127.0.0.1:{receiver_port}", data)
-                minute = (clock.now().minute + 30) % 60  # not reached during the measurement
-                hourly = _call(server) | {"schedule": {"type": "cron", "expression": f"{minute} * * * *"}}
-                if tasks:
-                    api.post("/tasks/bulk", {"items": [hourly] * tasks})
-                yield server
-        finally:
-            supervisor.stop([process], time_limit=60)
+        url = local_server.configure(data)
+        with (
+            local_server.running(data, *options) as process,
+            environment.running({"receiver": f"bench.receiver {receiver_port}"}),
+            Client(url, os.environ["PUNCTUAL_ADMIN_KEY"]) as api,
+        ):
+            server = Server(process, api, f"http://127.0.0.1:{receiver_port}", data)
+            minute = (clock.now().minute + 30) % 60  # not reached during the measurement
+            hourly = _call(server) | {"schedule": {"type": "cron", "expression": f"{minute} * * * *"}}
+            if tasks:
+                api.post("/tasks/bulk", {"items": [hourly] * tasks})
+            yield server
 
 
 def _call(server: Server) -> dict:

@@ -53,7 +53,7 @@ def split_pause() -> list[Figure]:
     """Measure the division of the tasks between a database and its copy."""
     tasks = scale.count(SPLIT_TASKS)
     with _servers(2) as addresses:
-        with _using(addresses.urls[:1]), environment.connection() as connection:
+        with using(addresses.urls[:1]), environment.connection() as connection:
             population.add_tasks(connection, tasks, "now() + interval '1 day' + n * interval '1 s'", {})
         restore.copy(*addresses.urls)
         for shard, url in enumerate(addresses.urls):
@@ -77,7 +77,7 @@ def _measure(count: int) -> tuple[float, float]:
             with plan.check(addresses) as checked:
                 split.divide(checked, _ignore)
                 split.clean(checked, _ignore)
-        with _using(addresses.urls), _running(count):
+        with using(addresses.urls), _running(count):
             servers = {}
             for shard in range(count):
                 with shards.on(shard):
@@ -135,7 +135,7 @@ def _servers(count: int) -> Iterator[Addresses]:
 
 
 @contextmanager
-def _using(urls: Sequence[str]) -> Iterator[None]:
+def using(urls: Sequence[str]) -> Iterator[None]:
     """Let this process and its children use these databases. Empty Redis and the queues afterwards."""
     _forget_connections()
     try:

@@ -56,7 +56,8 @@ def test_the_worst_round_of_a_rate_is_the_lowest():
 
 
 def test_each_benchmark_is_selected_once_and_a_group_selects_its_members():
-    assert selected([]) == [name for name in BENCHMARKS if name not in {"size-10m", "idle-after-burst", "idle-hour"}]
+    on_request = {"size-10m", "idle-after-burst", "idle-hour", "interfaces"}
+    assert selected([]) == [name for name in BENCHMARKS if name not in on_request]
     assert selected([], is_tiny=True) == list(BENCHMARKS)
     assert selected(["stock", "burst"]) == ["steady", "stock-steady", "burst", "stock-burst"]
     assert {member for members in GROUPS.values() for member in members} <= BENCHMARKS.keys()

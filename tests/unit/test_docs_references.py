@@ -20,7 +20,7 @@ FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
 PARSERS = {
     "backup": "deploy/backup.py",
-    "bench": "tests/bench/__main__.py",
+    "bench": "tests/bench/__main__.py tests/bench/interfaces/selection.py",
     "drill": "tests/drill/__main__.py tests/drill/machines/command.py",
     "restore": "deploy/restore.py",
     "server": "deploy/local_server.py",

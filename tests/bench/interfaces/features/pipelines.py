@@ -1,0 +1,93 @@
+"""Large pipelines."""
+
+from collections.abc import Callable, Sequence
+
+from app.tasks import bulk, chains
+from app.upstream import awaited
+from bench import scale
+from bench.interfaces import population
+from bench.interfaces.bench import Bench, unique
+from bench.interfaces.features import system
+from bench.interfaces.population import Fields, after, daily, wait_for
+from bench.interfaces.rows import BATCH, LINEAR, SUMMARY
+
+Shape = Callable[[Sequence[str]], list[Fields]]
+"""Takes the names of a pipeline's tasks, and returns the fields of as many tasks or fewer."""
+
+TASKS_PER_SIZE = 10
+
+_PAST_SLOTS = """
+    SELECT id, name, target, queue, ago, date_trunc('day', now(), 'UTC') + interval '{at}' - ago * interval '1 day' AS at
+    FROM tasks, generate_series(1, 15) AS ago WHERE labels ->> 'owner' = '{owner}'
+"""
+
+
+def _chain(names: Sequence[str]) -> list[Fields]:
+    return [{"schedule": daily()}, *({"schedule": after(name)} for name in names[:-1])]
+
+
+def _fan(names: Sequence[str]) -> list[Fields]:
+    return [{"schedule": daily()}, *({"schedule": after(names[0])} for _ in names[1:])]
+
+
+def _waits_for_one_task(names: Sequence[str]) -> list[Fields]:
+    tasks: list[Fields] = [{"schedule": daily()}]
+    for name in names[1:-1:2]:
+        tasks += [{"schedule": daily()}, {"schedule": after(name), **wait_for(names[0], name)}]
+    return tasks
+
+
+def _wait_with_many_inputs(names: Sequence[str]) -> list[Fields]:
+    inputs = names[:-1][: awaited.MAX_TASKS]
+    return [*({"schedule": daily()} for _ in inputs), {"schedule": after(names[0]), **wait_for(*inputs)}]
+
+
+SHAPES: dict[str, Shape] = {
+    "chain": _chain,
+    "fan": _fan,
+    "waits for one task": _waits_for_one_task,
+    "wait with many inputs": _wait_with_many_inputs,
+}
+
+
+def shapes(bench: Bench) -> None:
+    """Measure pipelines that grow with the size."""
+    for title, shape in SHAPES.items():
+        bench.prefix = f"{title}: "
+        owner = unique("pipeline")
+        owned = {"label": [f"owner:{owner}"]}
+        items = _create(bench, owner, shape, bench.size * TASKS_PER_SIZE)
+        first, last = bench.server.task_id(items[0]["name"]), bench.server.task_id(items[-1]["name"])
+        bench.rest("apply again", "/tasks/import", {"items": items, "owner": owner}, expect=LINEAR)
+        for place, task in (("first", first), ("last", last)):
+            bench.page(f"page of the {place} task", f"/tasks/{task}", expect=SUMMARY)
+            bench.page(f"grid of the {place} task", f"/tasks/{task}/pipeline", expect=SUMMARY)
+            bench.rest(f"save the {place} task", f"/tasks/{task}", {"description": "new"}, "PATCH", expect=SUMMARY)
+        bench.page("list", f"/tasks?label=owner:{owner}", expect=SUMMARY)
+        bench.rest("pause the first task", f"/tasks/{first}/pause", {}, expect=SUMMARY)
+        bench.rest("delete all", "/tasks/bulk/delete", owned, expect=LINEAR)
+        bench.server.repeat("delete", **owned)
+
+
+def longest_chain(bench: Bench) -> None:
+    bench.prefix = "chain of 5,000: "
+    owner = unique("pipeline")
+    names = [item["name"] for item in _create(bench, owner, _chain, scale.count(chains.MAX_LENGTH))]
+    system.forecasts(bench)
+    bench.page("page of the first task", f"/tasks/{bench.server.task_id(names[0])}")
+    bench.page("page of the last task", f"/tasks/{bench.server.task_id(names[-1])}")
+    wait = {"name": f"{owner}-wait", "schedule": daily(), **wait_for(*names[-awaited.MAX_TASKS :])}
+    bench.rest("save a wait for the last 100 tasks", "/tasks", wait)
+    bench.server.repeat("delete", q=wait["name"])
+    bench.measure("delete all", "REST", lambda: bench.server.repeat("delete", q=owner), expect=BATCH, is_needed=True)
+
+
+def _create(bench: Bench, owner: str, shape: Shape, count: int) -> list[Fields]:
+    """Create a pipeline with the runs of 15 days, and return its tasks."""
+    names = [f"{owner}-{number}" for number in range(count)]
+    items = [{"name": name, "target": "work"} | fields for name, fields in zip(names, shape(names), strict=False)]
+    for first in range(0, len(items), bulk.MAX_BULK):
+        bench.server.send("POST", "/tasks/import", {"items": items[first : first + bulk.MAX_BULK], "owner": owner})
+    for database in bench.server.databases:
+        population.insert_runs(database, _PAST_SLOTS.format(at=population.time_of_day(), owner=owner))
+    return items
