@@ -2,6 +2,7 @@
 
 import pkgutil
 import sys
+import traceback
 from collections.abc import Sequence
 
 from bench import environment, scale
@@ -50,5 +51,7 @@ def _run_group(name: str, bench: Bench) -> None:
     function = pkgutil.resolve_name(f"{features.__name__}.{GROUPS[name].function}")
     try:
         function(bench)
-    except environment.NotReached as exc:
-        bench.fail(f"group {name}", "set-up", str(exc))
+    except Exception as exc:  # noqa: BLE001 - the row reports it
+        if not isinstance(exc, environment.NotReached):
+            traceback.print_exc()
+        bench.fail(f"group {name}", "set-up", f"{type(exc).__name__}: {exc}")

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from typing import Any
 
 import httpx
+from support import browsing
 
 from bench import environment
-from support import browsing
 
 MAX_STEPS = 500
 """Progress pages after which an action counts as endless."""

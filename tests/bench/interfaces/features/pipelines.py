@@ -17,7 +17,8 @@ Shape = Callable[[Sequence[str]], list[Fields]]
 TASKS_PER_SIZE = 10
 
 _PAST_SLOTS = """
-    SELECT id, name, target, queue, ago, date_trunc('day', now(), 'UTC') + interval '{at}' - ago * interval '1 day' AS at
+    SELECT id, name, target, queue, ago,
+        date_trunc('day', now(), 'UTC') + interval '{at}' - ago * interval '1 day' AS at
     FROM tasks, generate_series(1, 15) AS ago WHERE labels ->> 'owner' = '{owner}'
 """
 
