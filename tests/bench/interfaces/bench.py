@@ -16,7 +16,7 @@ import httpx
 from bench import environment
 from bench.interfaces import forms, meter
 from bench.interfaces.installation import Installation
-from bench.interfaces.rows import SIMPLE, Cost, Expectation, Row, Table
+from bench.interfaces.rows import BATCH, SIMPLE, Cost, Expectation, Row, Table
 from punctual import Client
 
 CELERY_CALLS = 5
@@ -75,11 +75,13 @@ class Bench:
         self.measure(feature, "CLI", lambda: self.run_command(*words, codes=codes), **options)
 
     def celery(self, feature: str, call: str, arguments: Callable[[], Mapping[str, Any]]) -> None:
+        """Measure a call. It has no limit of CPU time, because its row includes the other work of the server."""
+
         def send() -> None:
             result = self.server.celery.send_task(f"punctual.{call}", kwargs=arguments(), queue="punctual")
             result.get(timeout=CELERY_TIMEOUT)
 
-        self.measure(feature, "Celery", send, warms_up=True, is_whole_server=True, times=CELERY_CALLS)
+        self.measure(feature, "Celery", send, expect=BATCH, warms_up=True, is_whole_server=True, times=CELERY_CALLS)
 
     def measure(
         self,
@@ -118,9 +120,6 @@ class Bench:
         row = Row(feature=feature, interface=interface, expectation=expect, is_whole_server=is_whole_server)
         self.table.add(row, self.size, cost)
         print(f"{self.size:>4}  {row.name:<64} {cost} {cost.problem}", file=sys.stderr, flush=True)
-
-    def fail(self, feature: str, interface: str, problem: str) -> None:
-        self.record(feature, interface, Cost(problem=problem))
 
     def run_command(self, *words: object, codes: Collection[int] = (0,)) -> None:
         argv, env = self.server.command(*words)

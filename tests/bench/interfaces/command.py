@@ -10,7 +10,7 @@ from bench.figures import Figure
 from bench.interfaces import features, installation, population, report, selection
 from bench.interfaces.bench import Bench
 from bench.interfaces.features import GROUPS
-from bench.interfaces.rows import Table
+from bench.interfaces.rows import Cost, Table
 
 
 def measure() -> list[Figure]:
@@ -54,4 +54,4 @@ def _run_group(name: str, bench: Bench) -> None:
     except Exception as exc:  # noqa: BLE001 - the row reports it
         if not isinstance(exc, environment.NotReached):
             traceback.print_exc()
-        bench.fail(f"group {name}", "set-up", f"{type(exc).__name__}: {exc}")
+        bench.record(f"group {name}", "set-up", Cost(problem=f"{type(exc).__name__}: {exc}"))

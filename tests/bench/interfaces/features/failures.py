@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 import httpx
 
@@ -14,7 +14,13 @@ from bench.interfaces.rows import BATCH
 from deploy.local import supervisor
 
 CREATED_PER_SECOND = 150
-"""The rate at which even a busy machine creates tasks. It decides how far ahead their slot is."""
+"""The expected rate of creation. It decides how far ahead the slot of the tasks is."""
+
+MARGIN = 3
+"""Seconds between the creation of the last task and its slot, in which the beats sync it."""
+
+ATTEMPTS = 3
+"""Attempts to create the tasks in time, because a busy machine may be slower than expected."""
 
 TIMEOUT = 600
 
@@ -58,7 +64,7 @@ def _outage(bench: Bench, count: int) -> None:
     bench.page("failing tasks", "/tasks?health=failing")
     bench.page("failed runs", "/runs?state=failed")
     bench.page("one task", f"/tasks/{server.task_id(f'{stem}-5')}")
-    bench.rest("/metrics", f"{server.url}/metrics")
+    bench.rest("/metrics", f"{server.url}/metrics", warms_up=False)
     bench.rest("preview of a retry", "/runs/bulk/retry?dry_run=1", since)
     bench.rest("retry", "/runs/bulk/retry", since | {"per_second": 1}, expect=BATCH, is_needed=True)
     bench.rest("cancel the retries", "/runs/bulk/cancel", since, expect=BATCH, is_needed=True)
@@ -67,7 +73,21 @@ def _outage(bench: Bench, count: int) -> None:
 
 def _schedule_failures(bench: Bench, stem: str, fields: Sequence[Fields]) -> None:
     """Create tasks that fail at the same slot. Return shortly before it, when the beats begin to prepare it."""
-    slot = datetime.now(UTC) + timedelta(seconds=usage.LEAD + 3 + len(fields) / CREATED_PER_SECOND)
+    allowed = len(fields) / CREATED_PER_SECOND
+    for _ in range(ATTEMPTS):
+        started = time.time()
+        slot = started + allowed + MARGIN + usage.LEAD
+        _create_failing(bench, stem, fields, datetime.fromtimestamp(slot, UTC))
+        needed = time.time() - started
+        if started + needed < slot - MARGIN:
+            time.sleep(max(0.0, slot - usage.LEAD - time.time()))
+            return
+        bench.server.repeat("delete", q=stem)
+        allowed = 2 * needed
+    raise environment.NotReached("the tasks were not created before their slot")
+
+
+def _create_failing(bench: Bench, stem: str, fields: Sequence[Fields], slot: datetime) -> None:
     schedule = {"type": "interval", "every": 86_400, "anchor": slot.isoformat()}
     items = []
     for number, own in enumerate(fields):
@@ -75,11 +95,6 @@ def _schedule_failures(bench: Bench, stem: str, fields: Sequence[Fields]) -> Non
         items.append(task | own)
     for first in range(0, len(items), bulk.MAX_BULK):
         bench.server.send("POST", "/tasks/bulk", {"items": items[first : first + bulk.MAX_BULK]})
-    seconds_left = slot.timestamp() - time.time()
-    if seconds_left < 0:
-        bench.server.repeat("delete", q=stem)
-        raise environment.NotReached(f"the last tasks were created {-seconds_left:.0f} s after their slot")
-    time.sleep(max(0.0, seconds_left - usage.LEAD))
 
 
 def _measure_until(bench: Bench, feature: str, count: int, counted: Callable[[], int]) -> None:

@@ -19,7 +19,7 @@ def pages(bench: Bench) -> None:
     bench.page("forecast of a label", "/forecast?label=team:crm", expect=SUMMARY)
     bench.rest_and_page("system", "/cluster")
     bench.cli("system", "system")
-    bench.rest("/metrics", f"{bench.server.url}/metrics")
+    bench.rest("/metrics", f"{bench.server.url}/metrics", warms_up=False)  # a second request would be cached
     bench.rest("/readyz", f"{bench.server.url}/readyz")
     bench.rest("targets", "/targets")
     bench.rest_and_page("audit list", "/audit")
