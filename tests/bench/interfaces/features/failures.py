@@ -40,7 +40,8 @@ def alerts(bench: Bench) -> None:
     bench.prefix = "1,000 alerts: "
     count, stem, port = scale.count(1_000), unique("alerting"), supervisor.free_port()
     url = f"http://127.0.0.1:{port}"
-    fields = [{"notify": {"webhook": f"{url}/0/0?task={stem}-{number}"}} for number in range(count)]
+    webhooks = [f"{url}/0/0?task={stem}-{number}" for number in range(count)]
+    fields = [{"notify": {"webhook": webhook, "on": ["failed"]}} for webhook in webhooks]  # late runs would add alerts
     with environment.running({"receiver": f"bench.receiver {port}"}), httpx.Client(trust_env=False) as receiver:
         _schedule_failures(bench, stem, fields)
         _measure_until(bench, "fail and deliver", count, lambda: int(receiver.get(f"{url}/count").text))
