@@ -23,7 +23,7 @@ def measure() -> list[Figure]:
             _run_groups(names, shards, chosen, table)
     finally:  # the rows so far may have taken half an hour
         gaps = report.gaps(table)
-        if not scale.is_tiny():
+        if table.rows and not scale.is_tiny():
             print(report.table_text(table), report.gaps_text(gaps), sep="\n\n", flush=True)
     if not table.rows:
         raise environment.NotReached("no row matches --only")

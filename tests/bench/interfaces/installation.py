@@ -56,7 +56,7 @@ class Installation:
         self.databases = [enter(_connect(url, username=BENCH_ROLE)) for url in urls]
         self.statistics = enter(_connect(first_url, username=BENCH_ROLE, database="postgres"))
         for database in self.databases:
-            _link_as_web(database)
+            _link_as_caller(database)
         redis_urls = embedded_stores.redis_urls(self.data)
         self._start_web(redis_urls)
         self.api, self.browser = self.sign_in(self.key)
@@ -160,12 +160,11 @@ def _prepare_postgresql(data: Path) -> None:
         connection.execute(f"ALTER ROLE {WEB_ROLE} SET max_parallel_workers_per_gather = 0")
 
 
-def _link_as_web(database: Connection) -> None:
-    """Let web read other shards with its own role. By default, a view's links use the role of its owner."""
+def _link_as_caller(database: Connection) -> None:
+    """Let each role read other shards as itself. By default, a view's links use the role of its owner."""
     for [server] in database.execute("SELECT srvname FROM pg_foreign_server").fetchall():
-        database.execute(
-            f"CREATE USER MAPPING IF NOT EXISTS FOR {WEB_ROLE} SERVER {server} OPTIONS (user '{WEB_ROLE}')"
-        )
+        for role in (WEB_ROLE, BENCH_ROLE):
+            database.execute(f"CREATE USER MAPPING IF NOT EXISTS FOR {role} SERVER {server} OPTIONS (user '{role}')")
     for [view] in database.execute("SELECT viewname FROM pg_views WHERE schemaname = 'punctual_everywhere'").fetchall():
         database.execute(f"ALTER VIEW punctual_everywhere.{view} SET (security_invoker)")
 
