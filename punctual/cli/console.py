@@ -79,18 +79,20 @@ class Console:
         for_people: cells.Columns | None = None,
     ) -> None:
         """Print a list of the API, and report if there are more items."""
-        items = list(self.api.items(path, query, limit=limit))
-        self.many(items, columns, for_people)
-        self.report_rest(path, query, len(items), limit)
+        self.first(lambda count: self.api.items(path, query, limit=count), columns, limit, for_people)
 
-    def report_rest(self, path: str, query: Json, listed: int, limit: int | None, count_to: int = LIMIT) -> None:
-        """If a list ends at the default limit, report how many items there are, up to `count_to`."""
-        if limit != LIMIT or listed < LIMIT:
-            return
-        total = sum(1 for _ in self.api.items(path, query, limit=count_to + 1))
-        if total > LIMIT:
-            count_text = f"{LIMIT} of {total}" if total <= count_to else f"{LIMIT} of more than {count_to}"
-            self.say(f"{count_text}. --all lists all of them.")
+    def first(
+        self,
+        read: Callable[[int | None], Iterable[Json]],
+        columns: Mapping[str, output.Column],
+        limit: int | None,
+        for_people: cells.Columns | None = None,
+    ) -> None:
+        """Print the items that `read` returns for a limit. Report if the default limit has cut the list off."""
+        items = list(read(LIMIT + 1 if limit == LIMIT else limit))
+        self.many(items[:limit], columns, for_people)
+        if limit and len(items) > limit:
+            self.say(f"{limit} of more than {limit}. --all lists all of them.")
 
     def one(self, item: Any, for_people: View = screen.item) -> None:
         """Print the fields of an item, or its JSON. On a terminal, `for_people` prints it."""

@@ -216,12 +216,22 @@ def test_waiting_for_a_run_uses_the_wait_parameter_of_the_server(punctual):
     assert [request["query"] for request in result.script.requests] == [{"wait": "30"}, {"wait": "30"}]
 
 
-def test_a_long_list_of_runs_reports_that_there_are_more_without_counting_them(punctual):
-    runs = [{"id": str(number)} for number in range(60)]
-    answers = {"GET /runs": lambda request: {"items": runs[: int(request["query"]["limit"])], "next": "x"}}
-    result = punctual(answers, "runs", "list")
+@pytest.mark.parametrize("words", ["tasks list", "runs list", "audit list", "incidents"])
+def test_a_list_needs_one_request_to_report_further_items(punctual, words):
+    def list_of(number):
+        items = [{"id": str(each)} for each in range(number)]
+
+        def answer(request):
+            limit = int(request["query"]["limit"])
+            return {"items": items[:limit], "next": "x" if number > limit else None}
+
+        return punctual({f"GET /{words.split()[0]}": answer}, *words.split(), "--json")
+
+    assert list_of(50).stderr == ""
+    result = list_of(2000)
+    assert len(json.loads(result.stdout)) == 50
     assert result.stderr == "50 of more than 50. --all lists all of them.\n"
-    assert [request["query"]["limit"] for request in result.script.requests] == ["50", "51"]
+    assert [request["query"]["limit"] for request in result.script.requests] == ["51"]
 
 
 def test_tracebacks_and_output_are_printed_with_their_lines_below_the_fields(punctual):

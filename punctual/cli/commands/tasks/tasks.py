@@ -27,9 +27,6 @@ from punctual.errors import PunctualError
 from punctual.text import blanks
 from punctual.types import Json, Task
 
-COUNT_LIMIT = 1000
-"""If a list is cut off, count up to this many tasks."""
-
 HEALTH = ("failing", "late", "healthy", "paused", "finished")
 
 
@@ -81,11 +78,9 @@ def tasks() -> None:
 def index(console: Console, /, limit: int | None, **options: Any) -> None:
     """List tasks, newest first."""
     if console.is_for_people:
-        items = console.api.tasks_with_last_runs(options, limit)
+        console.first(partial(console.api.tasks_with_last_runs, options), COLUMNS, limit, task_views.COLUMNS)
     else:
-        items = list(console.api.items("/tasks", options, limit=limit))
-    console.many(items, COLUMNS, task_views.COLUMNS)
-    console.report_rest("/tasks", options, len(items), limit, COUNT_LIMIT)
+        console.page("/tasks", options, COLUMNS, limit)
 
 
 @tasks.command(only_reads=True, shows_times=True)
