@@ -11,6 +11,7 @@ from sqlalchemy import (
     ColumnElement,
     Text,
     Uuid,
+    any_,
     bindparam,
     case,
     false,
@@ -153,6 +154,7 @@ def tasks(  # noqa: PLR0913 - one for each option
     cannot_run: bool | None = None,
     hide_finished: bool = False,
     hidden: Collection[UUID] = (),
+    name_starts: Collection[str] = (),
     order: str = "newest",
     limit: int,
     after: str | None,
@@ -167,6 +169,8 @@ def tasks(  # noqa: PLR0913 - one for each option
     query = query.where(task_filter(**filters), candidates.include())
     if hidden:
         query = query.where(Task.id.not_in(hidden))
+    if name_starts:
+        query = query.where(_starts_with(name_starts, has_few_candidates=candidates.are_few))
     if health:
         query = query.where(_frequent(literal(str(health)) == HEALTH))
         query = query.where(Task.state == USUAL_STATE[health] if health in USUAL_STATE else HAS_INCIDENT)
@@ -186,6 +190,20 @@ def tasks(  # noqa: PLR0913 - one for each option
             query = query.where(Task.id == func.any(func.array_cat(func.array(first_ids), _WITH_INCIDENTS)))
         query = query.where(HEALTH != Health.FINISHED)
     return pagination.page(session, query, ORDERS[order], Task.id, limit, after)
+
+
+def _starts_with(starts: Collection[str], *, has_few_candidates: bool) -> ColumnElement[bool]:
+    """Return the condition that the name of a task starts with one of these texts."""
+    length = min(map(len, starts))
+    heads = literal(list({start[:length] for start in starts}), ARRAY(Text))
+    # PostgreSQL hashes the heads, so most names need one comparison instead of one for each text
+    has_head = func.left(Task.name, length) == any_(heads)
+    has_start = has_head & Task.name.bool_op("^@")(any_(literal(list(starts), ARRAY(Text))))
+    if has_few_candidates:
+        return _frequent(has_start)
+    # the index of names has no range for a prefix in most locales, but it is much smaller than the table
+    names = select(Task.name).where(Task.state != TaskState.DELETED, has_start).correlate(None)
+    return Task.name == func.any(func.array(names.scalar_subquery()))
 
 
 def _among_paused(session: Session) -> ColumnElement[bool]:

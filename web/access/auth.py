@@ -59,6 +59,7 @@ VIEWER = dict.fromkeys(
         "tasks.export",
         "tasks.index",
         "tasks.runs",
+        "tasks.search",
         "tasks.show",
         "tasks.show_named",
         "tasks.upcoming",

@@ -26,6 +26,7 @@ BODIES = {
     "tasks.create": {"target": "debug.echo", "schedule": HOURLY} | TEAM,
     "tasks.create_many": {"items": [{"target": "debug.echo", "schedule": HOURLY} | TEAM]},
     "tasks.import_many": {"items": [{"name": "brought", "target": "debug.echo", "schedule": HOURLY} | TEAM]},
+    "tasks.search": {"name_starts": ["a"]},
     "tasks.pause_many": {"q": "zzz"},
     "tasks.resume_many": {"q": "zzz"},
     "tasks.delete_many": {"q": "zzz"},

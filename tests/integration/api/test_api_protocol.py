@@ -7,7 +7,7 @@ from support.api_calls import BASE, GOOD, TAKE_JSON, assert_error
 
 from web.schemas.calendars import MAX_LIST
 
-LARGE_BODIES = dict.fromkeys(["/tasks/bulk", "/tasks/import", "/sources/x/sync"], 8 * 1024 * 1024)
+LARGE_BODIES = dict.fromkeys(["/tasks/bulk", "/tasks/import", "/tasks/search", "/sources/x/sync"], 8 * 1024 * 1024)
 LARGE_BODIES["/schedules/days"] = 2 * MAX_LIST
 LARGE_BODIES["/calendars/x"] = MAX_LIST
 

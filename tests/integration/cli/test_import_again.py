@@ -5,10 +5,10 @@ import random
 from datetime import timedelta
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import event, text
 
 from app import db
-from app.models import Target
+from app.models import Target, Task
 from app.runs import retention
 
 
@@ -53,6 +53,51 @@ def test_tasks_of_removed_crontab_lines_are_named(punctual, shell):
     notes = punctual(*words, "web1: ", stdin="@daily a\n").stderr
     assert notes.count("has no line") == 1
     assert "'web1: b (@daily)' has no line" in notes
+
+
+@pytest.mark.parametrize("prefix", [(), ("--prefix", "web1: ")])
+def test_a_crontab_import_reads_no_unrelated_tasks(punctual, ask, shell, tmp_path, caplog, prefix):
+    def import_(name, text, *options):
+        (file := tmp_path / name).write_text(text)
+        return ask("import", str(file), "--from", "crontab", *options)
+
+    def note(task, _context):
+        loaded.add(task.name)
+
+    lines = "0 3 * * * backup --password hunter2hunter2\n0 4 * * * clean\n"
+    import_("reports", "0 4 * * * report\n")
+    import_("crontab", lines.replace("0 3", "0 5"), "--prefix", "web2: ", "--queue", "web2")
+    punctual("tasks", "create", "--name", "space", "--every", "1h", "--", "df")
+    own, loaded = import_("crontab", lines, *prefix)["created"], set()
+    caplog.set_level("INFO", "httpx")
+    event.listen(Task, "load", note)
+    try:
+        assert import_("crontab", lines, *prefix)["unchanged"] == own
+    finally:
+        event.remove(Task, "load", note)
+    assert loaded == set(own)
+    requests = [record.getMessage() for record in caplog.records if record.name == "httpx"]
+    assert requests
+    assert not [request for request in requests if "backup" in request or "hunter2" in request]
+
+
+@pytest.mark.parametrize("filters", [{}, {"target": "debug.echo"}])
+def test_a_search_finds_the_visible_tasks_by_the_starts_of_their_names(register, make_caller, monkeypatch, filters):
+    monkeypatch.setattr("web.schemas.common.MAX_LIMIT", 2)
+    for name in ("a%", "a% 2", "ab", "A%", "xa%", "büro (1)", "bü"):
+        register(name=name, labels={"team": "a"})
+    register(name="a% hidden")
+    caller, body = make_caller("viewer", labels={"team": "a"}), {"name_starts": ["a%", "büro ("]} | filters
+    first = caller.post("/tasks/search", body).json
+    second = caller.post("/tasks/search", body | {"after": first["next"]}).json
+    assert sorted(task["name"] for task in first["items"] + second["items"]) == ["a%", "a% 2", "büro (1)"]
+
+
+def test_a_task_with_another_description_keeps_its_numbered_name(ask, shell):
+    words = ("import", "-", "--from", "crontab")
+    _, second = ask(*words, stdin="# sync\n@daily a\n# sync\n@daily b\n")["created"]
+    ask("tasks", "change", second, "--description", "See the runbook.")
+    assert [task["name"] for task in ask(*words, stdin="# sync\n@daily b\n")["updated"]] == [second]
 
 
 def test_random_tasks_survive_export_and_import(punctual, ask, register):

@@ -48,6 +48,8 @@ ALLOWED = (
     ["GET /tasks?label=region:7"],
     # Reads all tasks. The search index needs a word of at least three characters.
     ["GET /tasks?search=zz"],
+    # Reads the index of all names, unless another filter leaves few tasks. Most locales do not sort names by prefix.
+    ["POST /api/v1/tasks/search"],
     # Reads all tasks. An index on schedules would slow down the creation of every task.
     ["GET /tasks?due_with=*"],
     # Reads the runs in the selected period. An index on names or targets would slow down every run.

@@ -165,6 +165,7 @@ def _change_many_tasks(visitor, _system, name):
     items = [TASK | {"name": f"{name} {number}", "labels": {"batch": name}} for number in range(50)]
     visitor.api("POST", "/tasks/bulk?dry_run=1", {"items": items}, writes=False)
     visitor.api("POST", "/tasks/bulk", {"items": items})
+    visitor.api("POST", "/tasks/search", {"name_starts": [name]}, writes=False)
     for action in ("pause", "resume", "delete"):
         visitor.api("POST", f"/tasks/bulk/{action}", {"label": f"batch:{name}"})
     visitor.api("POST", "/tasks/import", {"items": items, "owner": name})

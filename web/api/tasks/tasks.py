@@ -64,7 +64,21 @@ def _dry_run(change: Callable[..., dry_run.DryRun]) -> flask.Response:
 @blp.response(200, task_schemas.TaskPageSchema)
 def index(query: Fields) -> Fields:
     """List tasks, newest first."""
-    with_last_runs = query.pop("with_last_runs")
+    return _list(**query)
+
+
+@blp.view("POST", "/tasks/search")
+@blp.arguments(task_schemas.TaskSearchSchema)
+@blp.response(200, task_schemas.TaskPageSchema)
+def search(fields: Fields) -> Fields:
+    """List tasks by the starts of their names, newest first.
+
+    A page has up to 200 tasks. Unlike a query, the body does not appear in access logs.
+    """
+    return _list(**{"limit": web_schemas.MAX_LIMIT, "after": None} | fields)
+
+
+def _list(*, with_last_runs: bool = False, **query: Any) -> Fields:
     page = lists.read(queries.tasks, query, lists.TASKS)
     ids = [task.id for task in page.items]
     with auth.reading() as session:
