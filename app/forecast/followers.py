@@ -1,46 +1,65 @@
 """The followers that are expected to run, each with the first task of its chain."""
 
-from collections.abc import Sequence
+from collections.abc import Collection
+from datetime import datetime
+from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import ARRAY, Double, Subquery, Text, Uuid, bindparam, column, text
-from sqlalchemy.dialects.postgresql import TIMESTAMP
+from sqlalchemy import ARRAY, Double, TableValuedAlias, Uuid, any_, func, literal, select
+from sqlalchemy.dialects.postgresql import JSONB, TIMESTAMP
+from sqlalchemy.orm import Session
 
-# A forecast assumes that runs succeed, so it leaves out tasks that follow a failure. `delay` is the usual duration of
-# the earlier tasks. A slot runs only if no task up to the follower is paused or skips it.
-_CHAINS = text("""
-        WITH RECURSIVE followers AS (
-            SELECT id, predecessor_id, resumes_at, starts_at, ends_at, skips, coalesce(seconds, 0) AS wait
-            FROM tasks LEFT JOIN durations ON durations.task_id = predecessor_id
-            WHERE id = ANY (:chained) AND coalesce( -- so that PostgreSQL does not use the index of all followers
-                predecessor_id IS NOT NULL AND state IN ('active', 'paused')
-                    AND (state = 'active' OR resumes_at IS NOT NULL) AND schedule ->> 'on' <> 'failed',
-                false
-            )
-        ), chains AS (
-            SELECT id, predecessor_id AS first_id, wait AS delay, greatest(resumes_at, starts_at) AS not_before,
-                ends_at, coalesce(skips, '{}') AS skips
-            FROM followers
-            WHERE (predecessor_id IN (
-                SELECT id FROM tasks
-                WHERE id = ANY (array(SELECT predecessor_id FROM followers)) AND predecessor_id IS NULL
-            )) IS TRUE -- one query per shard and a hash table, whatever PostgreSQL expects of the number of followers
-            UNION ALL
-            SELECT followers.id, first_id, delay + wait, greatest(not_before, resumes_at, starts_at),
-                least(chains.ends_at, followers.ends_at), chains.skips || coalesce(followers.skips, '{}')
-            FROM chains JOIN followers ON predecessor_id = chains.id
-        )
-        SELECT id, first_id, delay, not_before, ends_at, skips FROM chains
-    """).columns(
-    column("id", Uuid),
-    column("first_id", Uuid),
-    column("delay", Double),
-    column("not_before", TIMESTAMP(timezone=True)),
-    column("ends_at", TIMESTAMP(timezone=True)),
-    column("skips", Text),
-)
+from app.enums import RunState, TaskState
+from app.models import JSON, Duration
+from app.tasks import chains
 
 
-def chains(task_ids: Sequence[UUID]) -> Subquery:
-    """Return the chains of some tasks, which must include all tasks before them."""
-    return _CHAINS.bindparams(bindparam("chained", task_ids, ARRAY(Uuid))).subquery("chain")
+class _Link(NamedTuple):
+    """A task, and the conditions of all followers up to it. A slot runs only if none is paused or skips it."""
+
+    id: UUID
+    first_id: UUID
+    delay: float
+    """The usual duration of the earlier tasks."""
+    not_before: datetime | None
+    ends_at: datetime | None
+    skips: JSON
+
+
+_TYPES = (Uuid(), Uuid(), Double(), TIMESTAMP(timezone=True), TIMESTAMP(timezone=True), JSONB())
+
+
+def read(session: Session, follower_ids: Collection[UUID]) -> TableValuedAlias:
+    """Return a table with the fields of `_Link` for those of some followers that are expected to run.
+
+    A recursive query would scan all followers for each step of a chain.
+    """
+    tasks = chains.find_earlier(session, follower_ids)
+    is_upstream = Duration.task_id == any_(literal(list({task.predecessor_id for task in tasks.values()}), ARRAY(Uuid)))
+    seconds = dict(session.execute(select(Duration.task_id, Duration.seconds).where(is_upstream)).all())
+    links: dict[UUID, _Link] = {}
+    for task in tasks.values():
+        if task.predecessor_id is None:
+            links[task.id] = _Link(task.id, task.id, 0.0, None, None, {})
+        elif task.predecessor_id in links and _is_expected(task):
+            links[task.id] = _follow(links[task.predecessor_id], task, seconds.get(task.predecessor_id, 0.0))
+    rows = [links[task_id] for task_id in follower_ids if task_id in links]
+    columns = [literal([row[index] for row in rows], ARRAY(kind)) for index, kind in enumerate(_TYPES)]
+    return func.unnest(*columns).table_valued(*_Link._fields).render_derived(name="chain")
+
+
+def _is_expected(follower: Any) -> bool:
+    """Return whether a follower runs if all runs succeed, as a forecast assumes."""
+    is_resuming = follower.state == TaskState.PAUSED and follower.resumes_at is not None
+    return (follower.state == TaskState.ACTIVE or is_resuming) and follower.schedule["on"] != RunState.FAILED
+
+
+def _follow(upstream: _Link, follower: Any, seconds: float) -> _Link:
+    return _Link(
+        id=follower.id,
+        first_id=upstream.first_id,
+        delay=upstream.delay + seconds,
+        not_before=max(filter(None, (upstream.not_before, follower.resumes_at, follower.starts_at)), default=None),
+        ends_at=min(filter(None, (upstream.ends_at, follower.ends_at)), default=None),
+        skips=upstream.skips | (follower.skips or {}),
+    )

@@ -40,7 +40,6 @@ from app.monitoring import capacities
 from app.monitoring.bottlenecks import Capacity
 from app.monitoring.statistics import durations
 from app.schedules.calendars import working_days
-from app.tasks import chains
 from punctual import schedule_types
 
 SECOND = timedelta(seconds=1)
@@ -126,7 +125,7 @@ def read(session: Session, start: datetime, minutes: int, task_ids: Sequence[UUI
     parts = [_select(Task, ids, start, end, Task.ends_at, Task.resumes_at, Task.skips, null())]
     is_following = Task.predecessor_id.is_not(None) & models.is_in_use(Task)
     if follower_ids := session.scalars(select(Task.id).where(_by_key(ids, is_following))).all():
-        chain = followers.chains(chains.find_earlier(session, follower_ids))
+        chain = followers.read(session, follower_ids)
         first = aliased(Task)
         following = _select(
             first,
@@ -154,7 +153,7 @@ def _select(
     host = case((Task.target == messages.HTTP_REQUEST, func.concat(messages.HOST_PREFIX, func.lower(authority))))
     is_call = (Task.target == messages.HTTP_REQUEST) & (Duration.target == Task.target)
     host_seconds = func.avg(Duration.seconds).filter(is_call).over(partition_by=host.collate("C"))
-    # a wait occupies no place. Its usual duration only delays its followers, see `followers.chains`
+    # a wait occupies no place. Its usual duration only delays its followers, see `followers.read`
     is_wait = (Task.target == messages.UPSTREAM_WAIT) & Task.wait_scope.is_not(None)
     seconds = case((is_wait, 0.0), else_=func.coalesce(own_seconds, host_seconds, mean.c.seconds))
     # workers measure the processor time of a target, and its longer tasks have more of it

@@ -9,6 +9,7 @@ after its own writes and then reads, so of two concurrent changes the second see
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from itertools import takewhile
 from typing import Any
 from uuid import UUID
 
@@ -55,7 +56,7 @@ def _find_waiting_cycles(session: Session, tasks: Sequence[Any]) -> dict[int, An
     """Check the waits among linked tasks, and the followers that come after a wait."""
     after_wait: set[UUID] = set()
     followers_ = [task.id for task in tasks if task.predecessor_id]
-    for row in _earlier(session, followers_).values() if followers_ else ():
+    for row in find_earlier(session, followers_).values() if followers_ else ():
         if row.target == UPSTREAM_WAIT or row.predecessor_id in after_wait:
             after_wait.add(row.id)
     chosen = {i: task for i, task in enumerate(tasks) if task.target == UPSTREAM_WAIT or task.id in after_wait}
@@ -182,38 +183,29 @@ def awaited_tasks(session: Session, kwargs: Mapping[str, Any]) -> dict[str, Task
     return {key: found.get(key) for key in keys}
 
 
-@shards.reads_everywhere
-def predecessors(session: Session, task: Task) -> list[Task]:
-    """Return the tasks before a task in its chain, nearest first. The list ends before a task that is not visible."""
-    earlier = {each.id: each for each in with_predecessors(session, [task])}
-    found = []
-    while task.predecessor_id in earlier:
-        task = earlier.pop(task.predecessor_id)
-        found.append(task)
-    return found
+def predecessors(session: Session, task: Task) -> list[Any]:
+    """Return rows of the tasks before a task in its chain, nearest first. The list ends before a hidden task."""
+    scope = awaited.Scope.of_actor(actors.current(session))
+    earlier = find_earlier(session, [task.predecessor_id]) if task.predecessor_id else {}
+    return list(takewhile(scope.includes, reversed(earlier.values())))
 
 
 @shards.reads_everywhere
 def with_predecessors(session: Session, tasks: Sequence[Task]) -> list[Task]:
     """Return these tasks and the visible tasks before them in their chains, predecessors first."""
     by_id = {task.id: task for task in tasks}
-    if missing := _earlier(session, [task.id for task in tasks if task.predecessor_id]).keys() - by_id.keys():
+    if missing := find_earlier(session, [task.id for task in tasks if task.predecessor_id]).keys() - by_id.keys():
         is_missing = Task.id == any_(literal(list(missing), ARRAY(Uuid)))  # more than a statement has parameters
         by_id |= {task.id: task for task in session.scalars(select(Task).where(is_missing))}
     ordered = chain_order.predecessors_first({task.id: task.predecessor_id for task in by_id.values()})
     return [by_id[task_id] for task_id in ordered]
 
 
-def find_earlier(session: Session, task_ids: Collection[UUID]) -> list[UUID]:
-    """Return the ids of these tasks and of all tasks before them, whether the actor may see them or not."""
-    return list(_earlier(session, task_ids))
-
-
 def find_one_time(session: Session, tasks: Sequence[Task]) -> set[UUID]:
     """Return those of these followers whose chains begin with a task that has only one slot."""
     # Beats call this at the end of a pause. A follower that has run before is not worth a wait for another shard.
-    earlier = _earlier(session, [task.id for task in tasks if task.last_run_at], crosses_shards=False)
-    earlier = _earlier(session, [task.id for task in tasks if not task.last_run_at]) | earlier
+    earlier = find_earlier(session, [task.id for task in tasks if task.last_run_at], crosses_shards=False)
+    earlier = find_earlier(session, [task.id for task in tasks if not task.last_run_at]) | earlier
     found = set()
     for row in earlier.values():
         if row.predecessor_id is None:
@@ -227,7 +219,7 @@ def find_one_time(session: Session, tasks: Sequence[Task]) -> set[UUID]:
 
 def find_stranded(session: Session, tasks: Sequence[Task]) -> set[UUID]:
     """Return the followers that come after a completed or deleted task in the chains of these tasks."""
-    earlier = _earlier(session, [task.id for task in tasks if task.predecessor_id])
+    earlier = find_earlier(session, [task.id for task in tasks if task.predecessor_id])
     stranded = set()
     for task_id, row in earlier.items():
         if row.predecessor_id is None:
@@ -250,7 +242,7 @@ def neighbours(session: Session, run: Run) -> tuple[Run | None, Sequence[Run]]:
 
 def followers_first(session: Session, task_ids: Sequence[UUID]) -> list[UUID]:
     """Return tasks in an order in which they can be deleted one by one."""
-    lengths = _lengths(_earlier(session, task_ids))
+    lengths = _lengths(find_earlier(session, task_ids))
     return sorted(task_ids, key=lambda task_id: -lengths.get(task_id, 0))
 
 
@@ -268,9 +260,10 @@ def _followable(session: Session, task_ids: Collection[UUID]) -> dict[UUID, Task
     return {task.id: task for task in session.scalars(query) if not task.target.startswith(SYSTEM_PREFIX)}
 
 
-def _earlier(session: Session, task_ids: Collection[UUID], *, crosses_shards: bool = True) -> dict[UUID, Any]:
+def find_earlier(session: Session, task_ids: Collection[UUID], *, crosses_shards: bool = True) -> dict[UUID, Any]:
     """Return rows of these tasks and of all tasks before them, predecessors first. A circle is left out.
 
+    They include tasks that the actor cannot see.
     Each shard follows its own links, because a recursion over the views of all shards would read them at each step.
     """
     session.flush()
@@ -306,7 +299,7 @@ def _lengths(earlier: Mapping[UUID, Any]) -> dict[UUID, int]:
 
 def _inherit_timezones(session: Session, linked: Mapping[int, Any], new_positions: Collection[int]) -> dict[int, Any]:
     """Give followers the time zone of the first task of their chain. Return the errors of circles and long chains."""
-    earlier = _earlier(session, [task.id for task in linked.values()])
+    earlier = find_earlier(session, [task.id for task in linked.values()])
     lengths = _lengths(earlier)
     zones: dict[UUID, str] = {}
     for row in earlier.values():
@@ -347,19 +340,21 @@ def _problem(message: str) -> dict[str, Any]:
 
 
 # SQL statements, built once at import. UNION ends the recursion in a cycle.
-_EARLIER = text("""
+_COLUMNS = """
+    id, predecessor_id, state, schedule, run_count, target, queue, labels, resumes_at, starts_at, ends_at, skips,
+    slot_history
+"""
+_EARLIER = text(f"""
     WITH RECURSIVE earlier AS (
-        SELECT id, predecessor_id, state, schedule, run_count, target FROM public.tasks
-        WHERE id = ANY (CAST(:ids AS uuid[]))
+        SELECT {_COLUMNS} FROM public.tasks WHERE id = ANY (CAST(:ids AS uuid[]))
         UNION
         SELECT task.* FROM earlier, LATERAL (
             -- OFFSET keeps the lookup by key. A plan for a small table would read all tasks at each step.
-            SELECT id, predecessor_id, state, schedule, run_count, target FROM public.tasks
-            WHERE id = earlier.predecessor_id OFFSET 0
+            SELECT {_COLUMNS} FROM public.tasks WHERE id = earlier.predecessor_id OFFSET 0
         ) AS task
     )
     SELECT * FROM earlier
-""")
+""")  # noqa: S608 - constants
 
 _INHERIT = text("""
     WITH RECURSIVE later (id, zone) AS (

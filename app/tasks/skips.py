@@ -3,12 +3,13 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Any
 from uuid import UUID
 
-from sqlalchemy import select
+from sqlalchemy import ARRAY, Uuid, any_, literal, select
 from sqlalchemy.orm import Session
 
-from app import errors, schemas, shards
+from app import errors, queries, schemas, shards
 from app.access import actors, audit_log
 from app.dispatch import follower_skips, from_end, planning, positions, wakeup
 from app.enums import Action, TaskState
@@ -34,20 +35,35 @@ class ComingSlot:
     skipped_by: str | None
 
 
-def coming(session: Session, task: Task, now: datetime, limit: int) -> list[ComingSlot]:
-    """Return the next slots of a task. A follower has those of its chain, provided that each run succeeds."""
+def coming(
+    session: Session, task: Task, now: datetime, limit: int, earlier: Sequence[Any] | None = None
+) -> list[ComingSlot]:
+    """Return the next slots of a task. A follower has those of its chain, provided that each run succeeds.
+
+    `earlier` is the result of `chains.predecessors`, if the caller has it.
+    """
     if task.predecessor_id:
-        planned = _slots_of_chain(session, task, chains.predecessors(session, task), now, limit)
+        if earlier is None:
+            earlier = chains.predecessors(session, task)
+        planned = _slots_of_chain(session, task, earlier, now, limit)
         return [ComingSlot(slot, follower_skips.skipped_by(task, slot, time)) for slot, time in planned.items()]
     slots = upcoming.future_slots(task, now, limit)
     skips = (planning.current(task, now).skips if slots else None) or {}
     return [ComingSlot(slot, skips.get(policies.skip_key(slot))) for slot in slots]
 
 
-def running_slots(session: Session, task: Task, now: datetime, limit: int) -> list[datetime]:
+def running_slots(
+    session: Session, task: Task, now: datetime, limit: int, earlier: Sequence[Any] | None = None
+) -> list[datetime]:
     """Return the next slots of a task without the skipped ones."""
-    slots = coming(session, task, now, limit + len(task.skips or ()))
+    slots = coming(session, task, now, limit + len(task.skips or ()), earlier)
     return [each.slot for each in slots if not each.skipped_by][:limit]
+
+
+def can_skip(task: Task, earlier: Sequence[Any]) -> bool:
+    """Return whether the slots of a task are known in advance. `earlier` is the result of `chains.predecessors`."""
+    first = earlier[-1] if earlier else task
+    return not schedule_types.of(first.schedule).counts_from_end
 
 
 def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, *, version: int | None = None) -> Task:
@@ -56,7 +72,7 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if no slot is coming.
     """
     task = lifecycle.lock(session, task_id, version)
-    if any(schedule_types.of(each.schedule).counts_from_end for each in (task, *chains.predecessors(session, task))):
+    if not can_skip(task, chains.predecessors(session, task)):
         raise errors.Conflict(from_end.SKIP_ERROR)
     _follow_edits(session, now, task)
     slot = _choose(session, now, task, slot)
@@ -95,7 +111,8 @@ def _follow_edits(session: Session, now: datetime, task: Task) -> None:
     if task.predecessor_id and task.skips:
         earlier = chains.predecessors(session, task)
         slots = _slots_of_chain(session, task, earlier, now, MAX_SEARCHED)
-        follower_skips.move(task, now, slots, planning.timetable(earlier[-1], now) if slots else None)
+        table = planning.timetable(_load_first(session, earlier), now) if slots else None
+        follower_skips.move(task, now, slots, table)
     elif task.state != TaskState.COMPLETED:
         announced = task.next_run_at
         retiming.retime_locked(session, now, task)
@@ -132,19 +149,25 @@ def _unfired(task: Task) -> dict[str, str]:
 
 
 @shards.reads_everywhere
+def _load_first(session: Session, earlier: Sequence[Any]) -> Task:
+    return queries.find_task(session, earlier[-1].id)
+
+
+@shards.reads_everywhere
 def _slots_of_chain(
-    session: Session, task: Task, earlier: Sequence[Task], now: datetime, limit: int
+    session: Session, task: Task, earlier: Sequence[Any], now: datetime, limit: int
 ) -> dict[datetime, datetime | None]:
     """Return the coming slots of a follower, each with its original time if jitter or a calendar has moved it."""
     if not earlier or earlier[-1].predecessor_id or task.state == TaskState.COMPLETED:
         return {}
     if any(each.schedule.get("on") == "failed" for each in (task, *earlier)):
         return {}
-    is_open = Run.task_id.in_(each.id for each in earlier) & Run.finished_at.is_(None)
+    is_open = (Run.task_id == any_(literal([each.id for each in earlier], ARRAY(Uuid)))) & Run.finished_at.is_(None)
     under_way = select(Run.scheduled_for, Run.planned_for).where(is_open).order_by(Run.scheduled_for).limit(limit)
     planned = {run.scheduled_for: run.planned_for for run in session.execute(under_way)}
-    later = upcoming.future_slots(earlier[-1], now, limit + sum(len(each.skips or ()) for each in earlier))
-    moved = planning.timetable(earlier[-1], now).planned_times(later) if later else {}
+    first_task = _load_first(session, earlier)
+    later = upcoming.future_slots(first_task, now, limit + sum(len(each.skips or ()) for each in earlier))
+    moved = planning.timetable(first_task, now).planned_times(later) if later else {}
     planned |= {slot: moved.get(slot) for slot in _passed_on(earlier, later, moved)}
     left = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
     first = max(filter(None, (task.starts_at, task.resumes_at)), default=upcoming.BEFORE_ALL_SLOTS)
@@ -152,9 +175,7 @@ def _slots_of_chain(
     return {slot: planned[slot] for slot in slots[: max(left, 0)]}
 
 
-def _passed_on(
-    earlier: Sequence[Task], slots: Sequence[datetime], moved: Mapping[datetime, datetime]
-) -> list[datetime]:
+def _passed_on(earlier: Sequence[Any], slots: Sequence[datetime], moved: Mapping[datetime, datetime]) -> list[datetime]:
     """Return the slots that all these tasks would execute. The work must not be the product of their numbers."""
     first, last = upcoming.BEFORE_ALL_SLOTS, upcoming.AFTER_ALL_SLOTS
     for task in earlier:

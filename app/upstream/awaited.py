@@ -1,9 +1,9 @@
 """Finds the tasks that a wait names, in any shard. Callers must apply a `Scope`, because no key restricts this."""
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from functools import partial
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
 from typing import Any, NamedTuple, Self
 from uuid import UUID
 
@@ -14,7 +14,7 @@ from app import db, json_values
 from app.access.actors import Actor
 from app.enums import TaskState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
-from punctual import schedule_types
+from punctual import chain_order, schedule_types
 
 MAX_TASKS = 100
 
@@ -43,28 +43,36 @@ class Scope(NamedTuple):
         return (self.queues is None or task.queue in self.queues) and self.labels.items() <= task.labels.items()
 
 
-@dataclass
+@dataclass(frozen=True)
 class Tasks:
     """Rows of named tasks, and of all tasks before them in their chains."""
 
-    by_key: dict[str, Any] = field(default_factory=dict)
-    by_id: dict[UUID, Any] = field(default_factory=dict)
+    by_key: Mapping[str, Any]
+    by_id: Mapping[UUID, Any]
 
     def get(self, key: str, scope: Scope) -> Any | None:
         task = self.by_key.get(key)
         return task if task and scope.includes(task) else None
 
-    def chain_of(self, task: Any) -> list[Any]:
-        """Return a task and the known tasks before it, nearest first."""
-        chain = [task]
-        for _ in self.by_id:  # not `while`, because the restore of one shard may leave a cycle
-            if chain[-1].predecessor_id not in self.by_id:
-                break
-            chain.append(self.by_id[chain[-1].predecessor_id])
-        return chain
+    def chain_of(self, task: Any) -> Iterator[Any]:
+        """Yield a task and the known tasks before it, nearest first."""
+        seen = set()  # the restore of one shard may leave a cycle
+        while task is not None and task.id not in seen:
+            yield task
+            seen.add(task.id)
+            task = self.by_id.get(task.predecessor_id)
 
     def first_of(self, task: Any) -> Any:
-        return self.chain_of(task)[-1]
+        """Return the earliest known task of a chain. In or behind a cycle, return the task itself."""
+        return self._firsts.get(task.predecessor_id, task)
+
+    @cached_property
+    def _firsts(self) -> dict[UUID, Any]:
+        firsts: dict[UUID, Any] = {}
+        for task_id in chain_order.predecessors_first({task.id: task.predecessor_id for task in self.by_id.values()}):
+            task = self.by_id[task_id]
+            firsts[task_id] = firsts.get(task.predecessor_id, task)
+        return firsts
 
     def has_ended(self, task: Any) -> bool:
         """Return whether a recurring task gets no further runs. The success of a one-time task counts for ever."""
@@ -90,41 +98,46 @@ def unknown(key: str) -> str:
     return f"There is no task {key[:200]!r} to wait for."
 
 
-def find(ask: Ask, keys: Collection[str]) -> Tasks:
+def find(ask: Ask, keys: Collection[str], *, with_chains: bool = True) -> Tasks:
     """Find tasks by name or ID. A name refers to the active or paused task, or else to the newest completed one."""
-    found = Tasks()
+    by_id: dict[UUID, Any] = {}
     ids = json_values.parse_ids(keys)
     names, missing, asked = list(keys), set(ids.values()), set[UUID]()
     while names or missing:  # again if a chain continues in another shard
-        for rows in ask(partial(_read, names, missing)):
-            found.by_id |= {row.id: row for row in rows}
+        for rows in ask(partial(_read, names, missing, with_chains=with_chains)):
+            by_id |= {row.id: row for row in rows}
+        if not with_chains:
+            break
         asked |= missing
         names = []
-        missing = {row.predecessor_id for row in found.by_id.values()} - {None, *asked, *found.by_id}
-    ranked = sorted(found.by_id.values(), key=lambda row: (row.state != TaskState.COMPLETED, row.created_at))
+        missing = {row.predecessor_id for row in by_id.values()} - {None, *asked, *by_id}
+    ranked = sorted(by_id.values(), key=lambda row: (row.state != TaskState.COMPLETED, row.created_at))
     by_name = {row.name: row for row in ranked}
+    by_key = {}
     for key in keys:
-        task = by_name.get(key) or (key in ids and found.by_id.get(ids[key]))
+        task = by_name.get(key) or (key in ids and by_id.get(ids[key]))
         if task:
-            found.by_key[key] = task
-    return found
+            by_key[key] = task
+    return Tasks(by_key, by_id)
 
 
-def find_needed(ask: Ask, keys: set[str], rounds: float = math.inf) -> Tasks:
+def find_needed(ask: Ask, keys: set[str], rounds: float = math.inf, *, with_chains: bool = True) -> Tasks:
     """Find tasks and all tasks that they need. Each round follows one level of waits."""
-    found, asked = Tasks(), set[str]()
+    by_key: dict[str, Any] = {}
+    by_id: dict[UUID, Any] = {}
+    asked: set[str] = set()
     while keys and rounds > 0:
-        level = find(ask, keys)
-        found.by_key |= level.by_key
-        found.by_id |= level.by_id
+        level = find(ask, keys, with_chains=with_chains)
+        by_key.update(level.by_key)
+        by_id.update(level.by_id)
         asked |= keys
         keys = {key for row in level.by_id.values() for key in keys_of(row.wait_kwargs)} - asked
         rounds -= 1
-    return found
+    return Tasks(by_key, by_id)
 
 
-def _read(names: list[str], ids: Collection[UUID], session: Session) -> Sequence[Any]:
-    return db.execute(session, _TASKS, {"names": names, "ids": list(ids)}).all()
+def _read(names: list[str], ids: Collection[UUID], session: Session, *, with_chains: bool) -> Sequence[Any]:
+    return db.execute(session, _TASKS, {"names": names, "ids": list(ids), "with_chains": with_chains}).all()
 
 
 # OFFSET keeps each lookup by key. Only waits return their arguments, because those of other tasks may be large.
@@ -135,7 +148,8 @@ _TASKS = text(f"""
             ORDER BY state = 'completed', created_at DESC LIMIT 1
         ) AS named
         UNION SELECT unnest(CAST(:ids AS uuid[]))
-        UNION SELECT (SELECT predecessor_id FROM public.tasks WHERE id = chained.id) FROM chained WHERE id IS NOT NULL
+        UNION SELECT (SELECT predecessor_id FROM public.tasks WHERE id = chained.id) FROM chained
+        WHERE id IS NOT NULL AND :with_chains
     )
     SELECT task.* FROM chained, LATERAL (
         SELECT id, name, state, queue, labels, target, created_at, updated_at, predecessor_id, wait_scope,

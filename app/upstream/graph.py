@@ -1,7 +1,7 @@
 """The tasks of a pipeline, which `after` and waits link, in any shard."""
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Self
 from uuid import UUID
@@ -31,7 +31,8 @@ class Graph:
         self.tasks = tasks
         self.scope = scope
         self._next: dict[UUID, list[Any]] = defaultdict(list)
-        for task in sorted(filter(scope.includes, tasks.by_id.values()), key=lambda task: task.name):
+        self._visible = awaited.Tasks({}, {task.id: task for task in tasks.by_id.values() if scope.includes(task)})
+        for task in sorted(self._visible.by_id.values(), key=lambda task: task.name):
             for needed in self.needs(task):
                 self._next[needed.id].append(task)
 
@@ -41,9 +42,10 @@ class Graph:
         return cls.of(session, [*task_ids, *find_later(session, task_ids)])
 
     @classmethod
-    def of(cls, session: Session, task_ids: Collection[UUID]) -> Self:
-        """Read only these tasks, and the tasks that they need."""
-        tasks = awaited.find_needed(partial(reading.ask_each, session), set(map(str, task_ids)), MAX_ROUNDS)
+    def of(cls, session: Session, task_ids: Collection[UUID], *, with_chains: bool = True) -> Self:
+        """Read only these tasks, and the tasks that they need. Without their chains, only `later` is complete."""
+        ask = partial(reading.ask_each, session)
+        tasks = awaited.find_needed(ask, set(map(str, task_ids)), MAX_ROUNDS, with_chains=with_chains)
         return cls(tasks, Scope.of_actor(actors.current(session)))
 
     @property
@@ -51,8 +53,7 @@ class Graph:
         return self.scope.queues is not None or bool(self.scope.labels)
 
     def get(self, task_id: UUID | None) -> Any | None:
-        task = self.tasks.by_id.get(task_id) if task_id else None
-        return task if task and self.scope.includes(task) else None
+        return self._visible.by_id.get(task_id) if task_id else None
 
     def upstream(self, task: Any) -> Any | None:
         return self.get(task.predecessor_id)
@@ -74,9 +75,13 @@ class Graph:
         downstream = [each for each in self._next[task.id] if each.predecessor_id == task.id]
         return [each for each in downstream if each.schedule["on"] == RunState.SUCCEEDED]
 
-    def chain(self, task: Any) -> list[Any]:
-        """Return a task and the visible tasks before it in its `after` chain, nearest first."""
-        return _search(task, lambda each: filter(None, [self.upstream(each)]))
+    def chain(self, task: Any) -> Iterator[Any]:
+        """Yield a task and the visible tasks before it in its `after` chain, nearest first."""
+        return self._visible.chain_of(task)
+
+    def top(self, task: Any) -> Any:
+        """Return the last task of `chain`."""
+        return self._visible.first_of(task)
 
     def earlier(self, task: Any) -> list[Any]:
         """Return the tasks that a task needs, nearest first."""

@@ -77,8 +77,7 @@ class Grid:
         self.trials: set[datetime] = set()
         """The slots of manual runs with other arguments. Their downstream runs share them."""
         self._ask = partial(reading.ask_shard, session)
-        self.chains = {task.id: graph.chain(task) for task in rows}
-        self._tops = {task_id: chain[-1] for task_id, chain in self.chains.items()}
+        self._tops = {task.id: graph.top(task) for task in rows}
         self.histories = columns.read_histories(self._ask, list({top.id: top for top in self._tops.values()}.values()))
 
     def read_chains(self, until: datetime, count: int = PERIODS) -> None:
@@ -114,11 +113,15 @@ class Grid:
         waits = [task for task in self.rows if task.id in self.cells]
         while waits:
             readers: dict[UUID, tuple[Any, Any]] = {}
+            seen: set[UUID] = set()
             for wait in waits:
                 for named in self.graph.inputs(wait):
                     for task in self.graph.chain(named):
+                        if task.id in seen:  # the inputs may share a long chain
+                            break
+                        seen.add(task.id)
                         if task.id in self._tops and task.id not in self.cells:
-                            readers.setdefault(task.id, (task, wait))
+                            readers[task.id] = task, wait
             self._read_level(readers.values())
             waits = [task for task, _ in readers.values() if task.wait_kwargs]
 

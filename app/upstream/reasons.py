@@ -2,6 +2,7 @@
 
 from datetime import datetime
 from enum import StrEnum
+from itertools import islice
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -62,7 +63,8 @@ def _of_gap(grid: Grid, task: Any, time: datetime | None, index: int, found: dic
     if before and before.run:
         due_at = before.run.finished_at or grid.now
     # a backfill has old slots
-    earlier_runs = filter(None, (grid.cell(each, index).run for each in grid.chains[task.id][: len(grid.rows)]))
+    nearest = islice(grid.graph.chain(task), len(grid.rows))
+    earlier_runs = filter(None, (grid.cell(each, index).run for each in nearest))
     if max([due_at, *(run.finished_at or grid.now for run in earlier_runs)]) < task.created_at:
         return Reason(Gap.NOT_DUE, "not created yet")
     if upstream and before and (reason := _of_upstream(task, upstream, before, found[upstream.id])):

@@ -1,5 +1,6 @@
 """Checks waits that are being saved or started manually. A user's own target of the same name is left alone."""
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
@@ -98,27 +99,34 @@ def find_cycles(session: Session, tasks: Mapping[int, Any]) -> dict[int, Any]:
     session.flush()
     db.lock(shards.coordinator(session), db.Lock.CHAINS)
     graph = awaited.find_needed(partial(shards.ask_each, session), {str(task.id) for task in tasks.values()})
+    needed_by = defaultdict(list)
+    for row in graph.by_id.values():
+        needed_by[row.predecessor_id].append(row.id)
+        for key in awaited.keys_of(row.wait_kwargs):
+            if key in graph.by_key:
+                needed_by[graph.by_key[key].id].append(row.id)
     problems: dict[int, Any] = {}
     for index, task in tasks.items():
-        row = graph.by_id.get(task.id)
-        for key in awaited.keys_of(row.wait_kwargs) if row else ():
-            if key in graph.by_key and _needs(graph, graph.by_key[key].id, task.id):
+        if task.id not in graph.by_id:
+            continue
+        row, later = graph.by_id[task.id], _find_later(needed_by, task.id)
+        for key in awaited.keys_of(row.wait_kwargs):
+            if key in graph.by_key and graph.by_key[key].id in later:
                 problems[index] = {"kwargs": {"tasks": [_cycle(key)]}}
-        if row and _needs(graph, row.predecessor_id, task.id):
+        if row.predecessor_id in later:
             problems.setdefault(index, {"schedule": {"task": [_cycle(row.schedule["task"])]}})
     return problems
 
 
-def _needs(graph: awaited.Tasks, start: UUID | None, needed: UUID) -> bool:
-    """Return whether a task is another one, or cannot succeed before it."""
-    seen, remaining = set(), [start]
+def _find_later(needed_by: Mapping[UUID, Sequence[UUID]], start: UUID) -> set[UUID]:
+    """Return a task, and the tasks that cannot succeed before it."""
+    seen, remaining = {start}, [start]
     while remaining:
-        task_id = remaining.pop()
-        if task_id and task_id not in seen and (row := graph.by_id.get(task_id)):
-            seen.add(task_id)
-            remaining.append(row.predecessor_id)
-            remaining += [graph.by_key[key].id for key in awaited.keys_of(row.wait_kwargs) if key in graph.by_key]
-    return needed in seen
+        for task_id in needed_by.get(remaining.pop(), ()):
+            if task_id not in seen:
+                seen.add(task_id)
+                remaining.append(task_id)
+    return seen
 
 
 def _cycle(key: str) -> str:

@@ -85,7 +85,7 @@ def summary(session: Session, task: Task) -> tuple[bool, list[str]]:
     has_inputs = bool(task.predecessor_id or task.is_wait)
     with suppress(errors.Unavailable):  # another shard must not take the page away
         if later := graphs.find_later(session, [task.id]):
-            graph = Graph.of(session, [task.id, *later])
+            graph = Graph.of(session, [task.id, *later], with_chains=False)
             if viewed := graph.get(task.id):
                 return has_inputs or bool(graph.later(viewed)), consequences.following(graph, task.id)
     return has_inputs and task.state != TaskState.DELETED, []

@@ -1,6 +1,8 @@
 """Skip a coming run of a task, and take that back."""
 
+from collections.abc import Sequence
 from datetime import datetime
+from typing import Any
 from uuid import UUID
 
 import flask
@@ -21,12 +23,12 @@ UPCOMING = 3
 """Number of coming runs on the page of a task, besides the skipped ones."""
 
 
-def coming(session: Session, task: Task, now: datetime) -> list[skips.ComingSlot]:
+def coming(session: Session, task: Task, now: datetime, earlier: Sequence[Any]) -> list[skips.ComingSlot]:
     """Return the next runs of a task, and all its skipped slots."""
     if task.state != TaskState.ACTIVE and (task.resumes_at is None or task.disabled_reason):
         return []
     skipped = [skips.ComingSlot(each["slot"], each["by"]) for each in schemas.coming_skips(task)]
-    running = [skips.ComingSlot(slot, None) for slot in skips.running_slots(session, task, now, UPCOMING)]
+    running = [skips.ComingSlot(slot, None) for slot in skips.running_slots(session, task, now, UPCOMING, earlier)]
     return sorted([*skipped, *running], key=lambda each: each.slot)
 
 

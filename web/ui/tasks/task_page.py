@@ -19,6 +19,7 @@ from app.notifications import contacts, deliveries
 from app.runs import other_arguments
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
+from app.tasks import skips as task_skips
 from app.tasks.checks import near_misses
 from app.tasks.system import diagnosis
 from punctual import schedule_types
@@ -69,8 +70,8 @@ def show_task(task_id: UUID) -> flask.Response:
         outages = [each for each in diagnosis.find_outages(session, now) if each.stops(task)]
         lines = wording.settings(task, contacts.defaults(session))
         slow = durations.slow_tasks(session, now, task_id)
-        coming = skips.coming(session, task, now)
         earlier = chains.predecessors(session, task)
+        coming = skips.coming(session, task, now, earlier)
         has_pipeline, following = pipeline.summary(session, task)
         source = source_health.of_task(session, now, task)
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
@@ -96,7 +97,7 @@ def show_task(task_id: UUID) -> flask.Response:
         notified=notified,
         coming=[(each, filters.exact(each.slot, zone)) for each in coming],
         next_run=next((each.slot for each in coming if not each.skipped_by), None),
-        can_skip=not any(schedule_types.of(each.schedule).counts_from_end for each in (task, *earlier)),
+        can_skip=task_skips.can_skip(task, earlier),
         unsaved=unsaved,
         has_pipeline=has_pipeline,
         following=following,
