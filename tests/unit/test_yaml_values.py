@@ -53,7 +53,24 @@ def test_exported_texts_and_numbers_keep_their_types():
     rng = random.Random(0)
     texts = ["".join(rng.choices("0112eE+-.", k=rng.randint(2, 7))) for _ in range(2000)]
     entry = {"args": [*texts, 1e-5, 1e22], "kwargs": {"1e-5": "1e-5"}}
-    assert read(yaml.dump([entry], Dumper=yaml_export._Dumper)) == [entry]
+    assert read(yaml_export.dump(entry)) == [entry]
+
+
+@pytest.mark.skipif(not yaml.__with_libyaml__, reason="PyYAML lacks libyaml")
+def test_libyaml_writes_an_export(monkeypatch):
+    monkeypatch.delattr(yaml.emitter.Emitter, "emit")
+    assert yaml_export.dump({"name": "büro", "args": [1]}) == "- name: büro\n  args: [1]\n"
+
+
+def test_an_export_looks_the_same_with_and_without_libyaml():
+    rng = random.Random(0)
+    pieces = [*"ab1 \n\t\r:#-?,[]{}'\"\\*&!|>%@`.~é😀\x85\xa0\u2028\ufeff", "---", "...", "null", "word " * 5]
+    for _ in range(300):
+        text = "".join(rng.choices(pieces, k=rng.randint(1, 4)))
+        entry = {"args": [text, 1.5], "kwargs": {"a": [{"b": text * 5}]}, "description": text}
+        plain = yaml.dump([entry], Dumper=yaml_export._Dumper, sort_keys=False, allow_unicode=True, width=10_000)
+        assert yaml_export.dump(entry) == plain
+        assert read(plain) == [entry]
 
 
 @pytest.mark.parametrize("path", ["a.json", "A.JSON", "/dev/stdin"])

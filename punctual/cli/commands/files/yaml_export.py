@@ -1,7 +1,6 @@
 """`punctual export --yaml`: a short file for `apply`, with the predecessors, calendars and limits of its tasks."""
 
 import json
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -26,9 +25,14 @@ DEFERRED_CALL_LABEL = ("source", "apply_async")
 LIST_WIDTH = 80
 """A list with fewer characters is written on one line."""
 
+MAX_WIDTH = 2**31 - 1
+"""The largest line width that libyaml accepts, so that no text is folded."""
+
+_WITH_PARTS = {path.partition(".")[0] for each in field_types.DEFAULTS.values() for path in each if "." in path}
+
 
 def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
-    """Yield the lines of the file, and print a note for everything that the user must know before applying it."""
+    """Yield the file, one or more lines at a time. Print a note for everything that matters before applying it."""
     tasks: dict[str, Json] = {}
     for task in exported:
         if DEFERRED_CALL_LABEL in task["labels"].items():
@@ -49,8 +53,19 @@ def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
         if position:
             yield ""
         yield from _secret_comments(console, entry)
-        text = yaml.dump([entry], Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=sys.maxsize)
-        yield from clean_json(text).removesuffix("\n").split("\n")
+        yield clean_json(dump(entry)).removesuffix("\n")
+
+
+def dump(entry: Json) -> str:
+    """Return an entry as the item of a list."""
+    text = _dump_with(_FastDumper, entry)
+    if "\\U" in text:  # libyaml escapes emoji
+        text = _dump_with(_Dumper, entry)
+    return text
+
+
+def _dump_with(dumper: type[yaml.SafeDumper], entry: Json) -> str:
+    return yaml.dump([entry], Dumper=dumper, sort_keys=False, allow_unicode=True, width=MAX_WIDTH)
 
 
 def _add_predecessors(console: Console, tasks: dict[str, Json]) -> None:
@@ -121,7 +136,7 @@ def _short(fields: Json, defaults: Json, prefix: str = "") -> Json:
     short = {}
     for name, value in fields.items():
         path = prefix + name
-        has_parts = not prefix and isinstance(value, dict) and any(key.startswith(f"{path}.") for key in defaults)
+        has_parts = isinstance(value, dict) and path in _WITH_PARTS
         shown = _short(value, defaults, f"{path}.") if has_parts else value
         if path in defaults and shown == defaults[path]:
             continue
@@ -146,14 +161,22 @@ def _texts(value: Any, path: str) -> Iterator[tuple[str, str]]:
             yield from _texts(inner, f"{path}.{key}" if path else str(key))
 
 
-class _Dumper(yaml.SafeDumper):
+class _Representer(yaml.representer.SafeRepresenter):
     """Write lists of plain values on one line, and texts with several lines as blocks."""
 
     def ignore_aliases(self, _data: Any) -> bool:
         return True
 
 
-def _represent_text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
+class _Dumper(yaml.SafeDumper, _Representer):
+    pass
+
+
+class _FastDumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper), _Representer):  # type: ignore[misc]
+    """Uses libyaml, if PyYAML was built with it."""
+
+
+def _represent_text(dumper: _Representer, text: str) -> yaml.ScalarNode:
     style = None
     if not text.replace("\n", "").isprintable():
         style = '"'  # only this style has escapes
@@ -165,10 +188,10 @@ def _represent_text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
     return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
 
 
-def _represent_list(dumper: yaml.SafeDumper, items: list[Any]) -> yaml.SequenceNode:
+def _represent_list(dumper: _Representer, items: list[Any]) -> yaml.SequenceNode:
     is_short = len(str(items)) < LIST_WIDTH and not any(isinstance(item, dict | list) for item in items)
     return dumper.represent_sequence("tag:yaml.org,2002:seq", items, flow_style=is_short)
 
 
-_Dumper.add_representer(str, _represent_text)
-_Dumper.add_representer(list, _represent_list)
+_Representer.add_representer(str, _represent_text)
+_Representer.add_representer(list, _represent_list)
