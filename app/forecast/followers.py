@@ -8,6 +8,7 @@ from uuid import UUID
 from sqlalchemy import ARRAY, Double, TableValuedAlias, Uuid, any_, func, literal, select
 from sqlalchemy.dialects.postgresql import JSONB, TIMESTAMP
 from sqlalchemy.orm import Session
+from sqlalchemy.types import TypeEngine
 
 from app.enums import RunState, TaskState
 from app.models import JSON, Duration
@@ -26,7 +27,8 @@ class _Link(NamedTuple):
     skips: JSON
 
 
-_TYPES = (Uuid(), Uuid(), Double(), TIMESTAMP(timezone=True), TIMESTAMP(timezone=True), JSONB())
+_TIME = TIMESTAMP(timezone=True)
+_TYPES: tuple[TypeEngine[Any], ...] = (Uuid(), Uuid(), Double(), _TIME, _TIME, JSONB())
 
 
 def read(session: Session, follower_ids: Collection[UUID]) -> TableValuedAlias:

@@ -75,7 +75,8 @@ def search(fields: Fields) -> Fields:
 
     A page has up to 200 tasks. Unlike a query, the body does not appear in access logs.
     """
-    return _list(**{"limit": web_schemas.MAX_LIMIT, "after": None} | fields)
+    fields.setdefault("after", None)
+    return _list(limit=web_schemas.MAX_LIMIT, **fields)
 
 
 def _list(*, with_last_runs: bool = False, **query: Any) -> Fields:
