@@ -15,7 +15,7 @@ from app.models import Task
 from workers.node import announcements
 from workers.targets import upstream
 
-LENGTH = 600
+LENGTH = 1000
 
 LINK = text("""
     UPDATE tasks SET predecessor_id = earlier.id, schedule = tasks.schedule || jsonb_build_object('task', earlier.name)
@@ -55,6 +55,8 @@ def test_the_forecast_handles_each_task_of_a_chain_a_few_times(chain, analyze, h
     if has_fresh_statistics:
         analyze("tasks")
     with db.transaction() as session:
+        # as with a much longer chain, a recursive query cannot keep its hash table between steps
+        session.execute(text("SET LOCAL work_mem = '64kB'; SET LOCAL hash_mem_multiplier = 1"))
         event.listen(Engine, "before_cursor_execute", explain)
         try:
             groups = forecast.read(session, db.now(session)).groups
