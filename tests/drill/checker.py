@@ -17,9 +17,6 @@ from drill.recorder import Start
 from drill.run_records import ENDED, Row
 from drill.violations import Violation
 
-MAX_DESCRIBED = 5
-"""Offences of each kind that are described."""
-
 
 class Outcome(StrEnum):
     """The outcome of a slot."""
@@ -106,7 +103,7 @@ class Verdict:
     faults: tuple[FaultVerdict, ...]
     counts: Counter[Violation]
     violations: tuple[str, ...]
-    """Descriptions of the first few violations of each kind."""
+    """A description of each violation, which begins with its kind."""
     checked_slots: tuple[CheckedSlot, ...]
     """All slots, for a closer look."""
 
@@ -189,9 +186,8 @@ class _Checker:
         known_slots = {(slot.task, slot.at) for slot in slots}
         for row in rows:
             if (row.task, row.slot) not in known_slots:
-                self.record(
-                    Violation.PHANTOM, f"{_describe(row.task, row.slot)} has a run, {row.state}, trigger {row.trigger}"
-                )
+                name = describe(row.task, row.slot, [row])
+                self.record(Violation.PHANTOM, f"{name} has a run, {row.state}, trigger {row.trigger}")
                 self.unassigned_starts[row.task] += len(self.starts[row.run])
         recorded = {row.run for row in rows}
         for start in starts:
@@ -218,7 +214,7 @@ class _Checker:
         by_run = {row.run: self.starts.get(row.run, []) for row in rows}
         starts = sorted(start.at for run_starts in by_run.values() for start in run_starts)
         if len(rows) > 1:
-            self.record(Violation.RECORDED_TWICE, f"{_describe_slot(slot)} has {len(rows)} runs")
+            self.record(Violation.RECORDED_TWICE, f"{self._describe(slot)} has {len(rows)} runs")
         if not starts:
             checked = self._checked(slot, self._outcome_without_start(slot, rows), starts)
             is_skipped = any((row.state, row.reason) == ("skipped", "overlap") for row in rows)
@@ -226,7 +222,7 @@ class _Checker:
         self._check_starts(slot, rows, starts)
         if starts[0] < slot.at - self.early:
             self.record(
-                Violation.EARLY, f"{_describe_slot(slot)} started {(slot.at - starts[0]).total_seconds():.3f} s early"
+                Violation.EARLY, f"{self._describe(slot)} started {(slot.at - starts[0]).total_seconds():.3f} s early"
             )
             return self._checked(slot, Outcome.EARLY, starts)
         if self.policies[slot.task].limit or self.policies[slot.task].must_wait:
@@ -235,28 +231,28 @@ class _Checker:
             return self._checked(slot, Outcome.ON_TIME, starts)
         if slot.requirement == Requirement.MUST and not self._is_affected(slot):
             lateness = (starts[0] - slot.due).total_seconds()
-            self.record(Violation.LATE, f"{_describe_slot(slot)} started {lateness:.1f} s late")
+            self.record(Violation.LATE, f"{self._describe(slot)} started {lateness:.1f} s late")
         return self._checked(slot, Outcome.LATE, starts)
 
     def _check_starts(self, slot: Slot, rows: list[Row], starts: list[datetime]) -> None:
         """Note the violations of a slot that has started."""
         if slot.requirement == Requirement.PAUSED:
-            self.record(Violation.PHANTOM, f"{_describe_slot(slot)} started while its task was paused")
+            self.record(Violation.PHANTOM, f"{self._describe(slot)} started while its task was paused")
         claims = max(row.claims for row in rows)
         is_in_app = self.policies[slot.task].is_in_app
         if is_in_app and rows[0].state in {"pending", "queued"}:
             claims = max(claims, 1)  # without a claim, the start is reported later; otherwise the run has no end
         if len(starts) > claims:
             self.record(
-                Violation.EXECUTED_TWICE, f"{_describe_slot(slot)} started {len(starts)} times in {claims} attempts"
+                Violation.EXECUTED_TWICE, f"{self._describe(slot)} started {len(starts)} times in {claims} attempts"
             )
         elif len(starts) > 1 and is_in_app and sum(not self._may_lack_claim(at) for at in starts) > 1:
-            self.record(Violation.EXECUTED_TWICE, f"{_describe_slot(slot)} started {len(starts)} times in its app")
+            self.record(Violation.EXECUTED_TWICE, f"{self._describe(slot)} started {len(starts)} times in its app")
         elif len(starts) > 1:
             self.retried += 1
         unended = [row.state for row in rows if row.state not in ENDED]
         if unended and starts[-1] <= self.until - self.bound:
-            self.record(Violation.UNENDED, f"{_describe_slot(slot)} is {unended[0]}")
+            self.record(Violation.UNENDED, f"{self._describe(slot)} is {unended[0]}")
 
     def _may_lack_claim(self, at: datetime) -> bool:
         """Return whether a connected app may have started a run at this time because Punctual did not answer."""
@@ -268,7 +264,7 @@ class _Checker:
         """Return the outcome of a slot that has not started."""
         states = {row.state for row in rows}
         if slot.requirement == Requirement.PAUSED and states - {"skipped", "cancelled"}:
-            self.record(Violation.PHANTOM, f"{_describe_slot(slot)} is {states} though its task was paused")
+            self.record(Violation.PHANTOM, f"{self._describe(slot)} is {states} though its task was paused")
         if slot.requirement != Requirement.MUST or slot.due > self.until - self.bound:
             return Outcome.OPEN
         if self._was_cancelled(slot) and states <= {"skipped", "cancelled"}:
@@ -276,10 +272,10 @@ class _Checker:
         if self.policies[slot.task].is_default and self._may_skip(slot, rows):
             return Outcome.SKIPPED
         if states == {"skipped"} or (not rows and (slot.task, slot.at) in self.represented):
-            self.record(Violation.MISSED, f"{_describe_slot(slot)} is recorded as missed")
+            self.record(Violation.MISSED, f"{self._describe(slot)} is recorded as missed")
             return Outcome.MISSED
         self.record(
-            Violation.LOST, f"{_describe_slot(slot)} never started: its run is {', '.join(states) or 'not recorded'}"
+            Violation.LOST, f"{self._describe(slot)} never started: its run is {', '.join(states) or 'not recorded'}"
         )
         return Outcome.LOST
 
@@ -329,10 +325,12 @@ class _Checker:
             in_time[each.slot.task] += each.outcome == Outcome.ON_TIME and each.slot.requirement == Requirement.MUST
         return {task: cross_check.TaskCounts(in_time=in_time[task], starts=starts[task]) for task in in_time}
 
+    def _describe(self, slot: Slot) -> str:
+        return describe(slot.task, slot.at, self.rows.get((slot.task, slot.at), []))
+
     def record(self, violation: Violation, message: str) -> None:
         self.counts[violation] += 1
-        if len(self.messages[violation]) < MAX_DESCRIBED:
-            self.messages[violation].append(f"{violation}: {message}")
+        self.messages[violation].append(f"{violation}: {message}")
 
     def verdict(self, checked_slots: Sequence[CheckedSlot]) -> Verdict:
         required_slots = [
@@ -396,9 +394,6 @@ def _earlier_slots(row: Row, slots: Sequence[Slot]) -> list[datetime]:
     return sorted(slot.at for slot in earlier)
 
 
-def _describe_slot(slot: Slot) -> str:
-    return _describe(slot.task, slot.at)
-
-
-def _describe(task: str, at: datetime) -> str:
-    return f"{task} at {at:%Y-%m-%d %H:%M:%S.%f}"
+def describe(task: str, at: datetime, rows: Iterable[Row]) -> str:
+    """Name a slot and its runs."""
+    return " ".join([f"{task} at {at:%Y-%m-%d %H:%M:%S.%f}", *(f"({row})" for row in rows)])

@@ -46,11 +46,12 @@ def check(
     rows: Sequence[Row], starts: Sequence[Start], policies: Mapping[str, Policy], silences: Sequence[Silence]
 ) -> Iterator[Finding]:
     """Yield the violations. An execution whose lease a silence has outlasted may be repeated."""
+    by_run = {row.run: row for row in rows}
     yield from _outcomes(rows, starts)
-    yield from ((Violation.OUTDATED, _describe(start)) for start in starts if start.is_outdated)
+    yield from ((Violation.OUTDATED, _describe(start, by_run)) for start in starts if start.is_outdated)
     expired = {start for silence in silences for start in starts if silence.outlasts_lease(start)}
     leased = [start for start in starts if not any(silence.permits_overlap(start) for silence in silences)]
-    yield from _ends({row.run: row for row in rows}, leased, expired)
+    yield from _ends(by_run, leased, expired)
     by_task, by_limit = defaultdict(list), defaultdict(list)
     for start in sorted(leased, key=lambda start: start.at):
         if policies.get(start.task, Policy()).is_default:
@@ -58,19 +59,19 @@ def check(
     for start in sorted(starts, key=lambda start: start.at):
         by_limit[policies.get(start.task, Policy()).limit].append(start)
     for group in by_task.values():
-        yield from ((Violation.OVERLAP, _describe(start)) for start in _beyond(group, 1))
+        yield from ((Violation.OVERLAP, _describe_all(excess, by_run)) for excess in _beyond(group, 1))
     for name, limit in jobs.LIMITS.items():
-        excess = _over_limit(by_limit[name], set(leased), **limit)
-        yield from ((Violation.OVER_LIMIT, f"{_describe(start)} exceeded {name}") for start in excess)
+        for excess in _over_limit(by_limit[name], set(leased), **limit):
+            yield Violation.OVER_LIMIT, f"{name} {limit}: {_describe_all(excess, by_run)}"
 
 
 def _outcomes(rows: Sequence[Row], starts: Sequence[Start]) -> Iterator[Finding]:
     unfinished = {start.run for start in starts} - {start.run for start in starts if not start.is_interrupted}
     for row in rows:
         if row.state == "failed":
-            yield Violation.FAILED, f"{row.task} at {row.slot} failed with the reason {row.reason}"
+            yield Violation.FAILED, f"{row.task} at {row.slot} ({row}) failed with the reason {row.reason}"
         elif row.state == "succeeded" and row.run in unfinished and row.claims <= _count(starts, row):
-            yield Violation.FALSE_SUCCESS, f"{row.task} at {row.slot} never got its answer"
+            yield Violation.FALSE_SUCCESS, f"{row.task} at {row.slot} ({row}) never got its answer"
 
 
 def _count(starts: Sequence[Start], row: Row) -> int:
@@ -84,30 +85,37 @@ def _ends(rows: Mapping[str, Row], starts: Sequence[Start], expired: set[Start])
             continue
         ends = [past.finished_at for past in row.attempts if past.finished_at > start.at]
         if start not in expired and (start.is_interrupted or (ends and row.attempt > 1)):
-            yield Violation.INTERRUPTED, _describe(start)
+            yield Violation.INTERRUPTED, _describe(start, rows)
         recorded_end = min(ends, default=row.finished_at)
         if recorded_end and start.end > recorded_end + STOP_WITHIN:
-            yield Violation.OUTLIVED, f"{_describe(start)} ran until {start.end}, its attempt until {recorded_end}"
+            yield Violation.OUTLIVED, f"{_describe(start, rows)}, but its attempt ended at {recorded_end}"
 
 
 def _over_limit(
     starts: Sequence[Start], leased: set[Start], concurrency: int = 0, per_second: int = 0
-) -> Iterator[Start]:
+) -> Iterator[Sequence[Start]]:
+    """Yield each group of executions that together exceed a limit."""
     if concurrency:
         yield from _beyond([start for start in starts if start in leased], concurrency)
     if per_second:  # the starts of two seconds may arrive in one, if the earlier ones were delayed after their claim
-        pairs = zip(starts, starts[2 * per_second :], strict=False)
-        yield from (last for first, last in pairs if last.at - first.at < timedelta(seconds=1))
+        for first, last in enumerate(range(2 * per_second, len(starts))):
+            if starts[last].at - starts[first].at < timedelta(seconds=1):
+                yield starts[first : last + 1]
 
 
-def _beyond(starts: Sequence[Start], most: int) -> Iterator[Start]:
-    """Yield the executions that started while `most` others were running."""
+def _beyond(starts: Sequence[Start], most: int) -> Iterator[Sequence[Start]]:
+    """Yield all running executions whenever one starts while `most` others are running."""
     running: list[Start] = []
     for start in starts:
         running = [*(each for each in running if each.end > start.at), start]
         if len(running) > most:
-            yield start
+            yield running
 
 
-def _describe(start: Start) -> str:
-    return f"{start.task} started at {start.at:%H:%M:%S.%f}"
+def _describe(start: Start, rows: Mapping[str, Row]) -> str:
+    run = rows.get(start.run) or f"run {start.run}"
+    return f"{start.task} ({run}) ran from {start.at:%H:%M:%S.%f} to {start.end:%H:%M:%S.%f}"
+
+
+def _describe_all(starts: Sequence[Start], rows: Mapping[str, Row]) -> str:
+    return "\n        ".join([f"{len(starts)} executions", *(_describe(start, rows) for start in starts)])

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from drill.injections import Injection
 from drill.stack import Stores
+from drill.violations import Violation
 
 OUTAGE_SECONDS = 20.0
 
@@ -47,6 +48,11 @@ class Bound:
     """Whether a run may be executed twice without a second recorded attempt."""
     interruptions: bool = False
     """Whether a job may be interrupted and repeated although its lease has not expired."""
+
+    def tolerates(self, violation: Violation) -> bool:
+        if violation == Violation.EXECUTED_TWICE:
+            return self.executed_twice
+        return violation == Violation.INTERRUPTED and self.interruptions
 
     def __str__(self) -> str:
         words = []

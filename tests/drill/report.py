@@ -11,7 +11,7 @@ from typing import Any
 from drill import cancellations
 from drill.checker import CheckedSlot, Outcome, Verdict
 from drill.expected_slots import Requirement
-from drill.runner import MAX_LATENESS, Result
+from drill.runner import MAX_LATENESS, Result, offences
 from drill.violations import Violation
 
 COLUMNS = (
@@ -34,10 +34,12 @@ def table(results: Sequence[Result], *, markdown: bool = False) -> str:
 
 
 def line(result: Result) -> str:
-    """Return one fault's result as a line, followed by its CPU time and its cancelled statements."""
+    """Return one fault's result as a line, followed by its violations, CPU time and cancelled statements."""
     cells = ", ".join(f"{name} {cell}" for name, cell in zip(COLUMNS, _cells(result), strict=True))
     growth = [f"{name} {early:.0f} early on, {late:.0f} at the end" for name, (early, late) in result.growth.items()]
     lines = ["; ".join([cells, *growth])]
+    if result.verdict:
+        lines += offences(result, result.verdict)
     if result.verdict and result.verdict.skipped_by_overlap:
         lines.append(f"{result.verdict.skipped_by_overlap} runs skipped by overlap")
     for title, seconds in (

@@ -4,7 +4,7 @@ otherwise hide here."""
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 import psycopg
@@ -14,7 +14,7 @@ NAME = r"substring(task_name FROM '^(?:shop\.\w+ )?(\S+)')"
 """The name of a run's task. For a deferred call it is the id of the call, which follows the target."""
 
 RUNS = f"""
-SELECT id::text AS run, {NAME} AS task, scheduled_for AS slot, trigger, state, reason, missed, attempt,
+SELECT id::text AS run, {NAME} AS task, scheduled_for AS slot, target, trigger, state, reason, missed, attempt,
        fired_at, published_at, started_at, attempt_started_at, finished_at
 FROM runs WHERE starts_with({NAME}, %(prefix)s) ORDER BY scheduled_for, id
 """
@@ -49,6 +49,7 @@ class Row:
     run: str
     task: str
     slot: datetime
+    target: str = ""
     trigger: str = "schedule"
     state: str = "succeeded"
     reason: str | None = None
@@ -62,6 +63,13 @@ class Row:
     attempts: tuple[Attempt, ...] = ()
     shard: int = 0
     """The database in which it was found."""
+
+    def __str__(self) -> str:
+        """Name the run with its recorded times, which show where it has waited."""
+        times = {"sent": self.published_at, "claimed": self.attempt_started_at, "ended": self.finished_at}
+        parts = [f"run {self.run}", self.target, f"attempt {self.attempt}"]
+        parts += [f"{name} {at.astimezone(UTC):%H:%M:%S.%f}" for name, at in times.items() if at]
+        return ", ".join(filter(None, parts))
 
     @property
     def claims(self) -> int:

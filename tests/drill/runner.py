@@ -31,7 +31,6 @@ from drill.injections import DrillContext
 from drill.recorder import Start
 from drill.run_records import Row
 from drill.stack import Stack
-from drill.violations import Violation
 from drill.workload import Workload
 
 MAX_LATENESS = 10.0
@@ -337,10 +336,7 @@ def _open(rows: Sequence[Row], required: set[Key], until: datetime) -> set[Key]:
 def breaches(result: Result, verdict: Verdict) -> list[str]:
     """Return descriptions of the bounds that were exceeded."""
     bound = result.bound
-    tolerated = {Violation.EXECUTED_TWICE} if bound.executed_twice else set()
-    if bound.interruptions:
-        tolerated.add(Violation.INTERRUPTED)
-    exceeded = [f"{count} {kind}" for kind, count in verdict.counts.items() if kind not in tolerated]
+    exceeded = [f"{count} {kind}" for kind, count in verdict.counts.items() if not bound.tolerates(kind)]
     if bound.worst is not None and verdict.worst > bound.worst:
         exceeded.append(f"worst lateness {verdict.worst:.1f} s")
     if bound.max_after_repair is not None:
@@ -356,6 +352,34 @@ def breaches(result: Result, verdict: Verdict) -> list[str]:
     if not bound.restarts and result.restarts:
         exceeded.append(f"{result.restarts} processes ended")
     return exceeded + _failed_requests(result)
+
+
+def offences(result: Result, verdict: Verdict) -> Iterator[str]:
+    """Describe each violation, and each start that exceeded a bound."""
+    tolerated = tuple(f"{kind}: " for kind in verdict.counts if result.bound.tolerates(kind))
+    yield from (text for text in verdict.violations if not text.startswith(tolerated))
+    for each in verdict.checked_slots:
+        if delay := _excessive_delay(each, result):
+            task, at = each.slot.task, each.slot.at
+            rows = [row for row in result.rows if (row.task, row.slot) == (task, at)]
+            yield f"over the bound: {checker.describe(task, at, rows)} started {delay}"
+
+
+def _excessive_delay(each: CheckedSlot, result: Result) -> str | None:
+    bound = result.bound
+    if each.started_at is None or each.lateness is None:
+        return None
+    if bound.max_after_repair is not None and _recovered_after(each, result):
+        return f"{each.lateness:.1f} s late"
+    if each.slot.requirement != Requirement.MUST:
+        return None
+    if bound.worst is not None and each.lateness > bound.worst:
+        return f"{each.lateness:.1f} s late"
+    for hit in result.hits_done:
+        seconds = (each.started_at - hit.repaired_at).total_seconds()
+        if bound.max_after_repair is not None and each.slot.due <= hit.repaired_at and seconds > bound.max_after_repair:
+            return f"{seconds:.1f} s after the repair at {hit.repaired_at:%H:%M:%S.%f}"
+    return None
 
 
 def _failed_requests(result: Result) -> list[str]:

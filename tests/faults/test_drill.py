@@ -70,7 +70,7 @@ def run_fault(running, fault):
     seed = random.randrange(1000)
     print(f"\nseed {seed}")
     result = runner.run_fault(running, fault, PLAN, random.Random(seed), print)
-    print(report.table([result]), result.answers, *(result.verdict.violations if result.verdict else ()), sep="\n")
+    print(report.line(result), result.answers, sep="\n")
     assert result.broken == []
     assert result.verdict.slots > PLAN.per_second
     assert len(result.hits_done) == len(fault.variants)

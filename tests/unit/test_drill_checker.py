@@ -178,15 +178,15 @@ def test_an_app_without_a_claim_has_time_to_report_a_start(time, counts):
     assert check([slot(time)], rows, [start(time)], policies=IN_APP, until=at(UNTIL)).counts == counts
 
 
-def test_the_description_of_a_violation_names_the_slot():
+def test_the_description_of_a_violation_names_the_slot_and_its_run():
     [description] = judge([slot(50)], [row(50, state="pending", claimed=False)], []).violations
-    assert description == "lost: t at 2026-06-01 12:00:50.000000 never started: its run is pending"
+    assert description == "lost: t at 2026-06-01 12:00:50.000000 (run r, attempt 1) never started: its run is pending"
 
 
-def test_all_violations_are_counted_but_only_the_first_few_are_described():
+def test_all_violations_are_counted_and_described():
     verdict = judge([slot(n) for n in range(50)], [], [])
     assert verdict.lost == 50
-    assert len(verdict.violations) == 5
+    assert len(verdict.violations) == 50
 
 
 FAULTS = {

@@ -121,6 +121,30 @@ def test_the_table_shows_which_bounds_were_breached():
     )
 
 
+@pytest.mark.parametrize(
+    ("bound", "records", "ending"),
+    [
+        (Bound(worst=8), late(9), "started 9.0 s late"),
+        (Bound(max_after_repair=10), late(12), "started 11.0 s after the repair at 00:00:01.000000"),
+        (Bound(max_after_repair=10), late(11, due=5), "started 11.0 s late"),
+        (Bound(), late(1) | {"starts": late(1)["starts"] * 2}, "started 2 times in 1 attempts"),
+    ],
+    ids=["worst", "after the repair", "due after the repair", "violation"],
+)
+def test_the_line_names_each_run_that_breaches_a_bound(bound, records, ending):
+    result = make_result(bound, **records, hits_done=[fault(-1, 1)])
+    result.rows = records["rows"]
+    [_, offence] = report.line(result).splitlines()
+    assert ": t at 2030-01-01 00:00:0" in offence
+    assert "(run r, attempt 1, claimed 00:00:" in offence
+    assert offence.endswith(ending)
+
+
+def test_the_line_omits_the_violations_that_the_bound_tolerates():
+    records = late(1) | {"starts": late(1)["starts"] * 2}
+    assert len(report.line(make_result(Bound(executed_twice=True), **records)).splitlines()) == 1
+
+
 def test_the_line_and_the_summary_count_the_runs_that_overlap_has_skipped():
     records = late(0.1)
     at = AT + timedelta(seconds=2)

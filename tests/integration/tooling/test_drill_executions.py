@@ -49,7 +49,10 @@ def test_the_record_must_agree_with_the_recorder():
 def test_an_exceeded_limit_is_found(limit, most):
     starts, policies = [job(number / 10, 2) for number in range(most + 1)], {"t": Policy(limit=limit)}
     assert found(starts[:-1], policies=policies) == []
-    assert found(starts, policies=policies) == [Violation.OVER_LIMIT]
+    [(kind, description)] = executions.check([], starts, policies, [])
+    assert kind == Violation.OVER_LIMIT
+    assert description.startswith(limit)
+    assert description.count("t (run r) ran from 12:00:00.") == most + 1
 
 
 @pytest.mark.parametrize(("end", "counts"), [(60, {}), (10, {Violation.MISSED: 1})])
