@@ -60,6 +60,12 @@ applies whenever it exists, however old these tasks are."""
 START_DELAY = timedelta(seconds=0.5)
 """A run that was sent longer ago than this and has not started waits for a free process."""
 
+ADMITTED_AT = "coalesce(published_at, fired_at + limited_for, fired_at)"
+"""When its limit admitted a run, as SQL text. The time may be too early, but never too late.
+
+A run has no `published_at` if the broker has refused its message. Workers then pull it, often together with others.
+"""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
@@ -391,11 +397,12 @@ _COUNT_STARTS = """
 """
 _COUNT_RESENT = text(_COUNT_STARTS.format(names="CAST(:names AS text[])"))
 
-# A part of the statement that claims runs, because a beat sends further runs as soon as it sees the claim.
+# A part of the statement that claims runs, because a beat sends further runs as soon as it sees the claim. `claimed`
+# must return ADMITTED_AT as `admitted_at`.
 COUNT_LATE_STARTS = _COUNT_STARTS.format(
     names=f"""array(
         SELECT "limit" FROM claimed
-        WHERE "limit" IS NOT NULL AND published_at < clock_timestamp() - {db.interval(START_DELAY)}
+        WHERE "limit" IS NOT NULL AND admitted_at < clock_timestamp() - {db.interval(START_DELAY)}
     )"""  # noqa: S608 - constants
 )
 

@@ -31,7 +31,7 @@ _COUNT_STARTS = db.DriverStatement(
             SELECT name, starting.runs
             FROM limits
             CROSS JOIN LATERAL (
-                SELECT count(*) AS runs, min(published_at) AS sent_at FROM runs
+                SELECT count(*) AS runs, min({limits.ADMITTED_AT}) AS sent_at FROM runs
                 WHERE "limit" = limits.name AND waits_for IS NULL AND finished_at IS NULL AND state <> 'retrying'
                     AND (attempt_started_at IS NULL OR attempt_started_at >= :since)
             ) AS starting

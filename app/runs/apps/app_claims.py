@@ -243,7 +243,8 @@ _CLAIM_TEXT = f"""
             ELSE is_current AND array_position(returned_claims, claim) IS NULL
         END
         RETURNING claim, cancel_reason IS NOT NULL OR is_deleted AS must_stop, is_current,
-            CASE WHEN attempt_started_at = statement_timestamp() THEN "limit" END AS "limit", published_at
+            CASE WHEN attempt_started_at = statement_timestamp() THEN "limit" END AS "limit",
+            {limits.ADMITTED_AT} AS admitted_at
     ), counted AS ({limits.COUNT_LATE_STARTS})
     SELECT claim, must_stop, is_current, "limit", statement_timestamp() FROM claimed
 """  # noqa: S608 - constants

@@ -5,12 +5,12 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import func, insert, select, update
 from support import executor
-from support.firing import fire
+from support.firing import fire, sweep_all
 from support.run_rows import put
 from support.stores import poll
 
 from app import clock, db, errors, forecast
-from app.dispatch import outbox
+from app.dispatch import outbox, publishing
 from app.enums import Reason
 from app.messages import RunReference
 from app.models import Duration, Limit, Node, Run
@@ -106,6 +106,35 @@ def test_a_rate_permits_starts_at_equal_intervals(waiting):
         assert release() == []
         with db.transaction() as session:  # as if 10 s had passed, which still permit only one start at once
             session.execute(update(Limit).values(next_at=Limit.next_at - timedelta(seconds=10)))
+
+
+def release_without_broker(still_clock, *pauses):
+    """Release runs after each pause, and let the broker refuse their messages."""
+    for seconds in pauses:
+        still_clock.advance(seconds)
+        with db.transaction() as session:
+            messages, _ = claim(session)
+        publishing.send_queued(lambda _: [], messages)
+
+
+def test_late_starts_during_a_broker_outage_delay_the_next_ones(waiting, still_clock):
+    put(per_second=2)
+    waiting(5)
+    release_without_broker(still_clock, 1, 0.5, 0.7)
+    starts = [len(sweep_all())]
+    for seconds in (0, 0.41, 0.5, 0.1):
+        release_without_broker(still_clock, seconds)
+        starts.append(len(sweep_all()))
+    assert starts == [2, 0, 0, 0, 1]
+
+
+def test_a_limit_keeps_its_rate_during_a_broker_outage(waiting, still_clock):
+    put(per_second=10)
+    waiting(8)
+    still_clock.advance(5)  # waiting for the limit does not make a start late
+    for _ in range(2):
+        release_without_broker(still_clock, 0.1, 0.1, 0.1)
+        assert len(sweep_all()) >= 3
 
 
 def test_a_retry_waits_for_the_limit_again(waiting):

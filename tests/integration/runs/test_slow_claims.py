@@ -10,10 +10,11 @@ from support.firing import fire
 from support.run_rows import do, put
 
 from app import db
-from app.dispatch import outbox
+from app.dispatch import outbox, publishing
 from app.models import Limit, Run
 from app.runs import attempts, limits
 from app.runs.apps import app_claims
+from app.runs.slow_claims import count_starts
 from punctual.celery.claiming import claims
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -74,6 +75,20 @@ def test_a_slow_claim_does_not_use_up_the_pause(create, postbox, configure, slow
     with db.transaction() as session:
         pause = session.scalar(text("SELECT next_at - (SELECT max(at) FROM slow.ends) FROM limits"))
     assert pause >= timedelta(seconds=1)
+
+
+@pytest.mark.usefixtures("frozen_clock")
+def test_a_slow_claim_counts_the_runs_that_the_broker_has_refused(create, postbox):
+    put(concurrency=2)
+    fire(postbox.publish, [create(schedule={"type": "now"}, limit="crm").id for _ in range(2)])
+    messages, _ = do(outbox.reserve_limited, ["crm"])
+    publishing.send_queued(lambda _: [], messages)
+    put(per_second=2)
+    execute(update(Run).values(fired_at=Run.fired_at - timedelta(seconds=2)))
+
+    count_starts(["crm"], do(db.now), seconds=1)
+
+    assert do(lambda session: session.get(Limit, "crm").next_at) == do(db.now) + timedelta(seconds=1)
 
 
 def test_a_beat_keeps_a_pause_that_a_claim_sets_while_the_beat_chooses_runs(frozen_clock, create, postbox):
