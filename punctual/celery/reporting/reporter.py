@@ -12,7 +12,7 @@ from celery.app.trace import build_tracer
 from celery.utils.dispatch import Signal
 from celery.worker import state
 
-from punctual.celery import canvas, coroutines, requirements, revocations, spawning
+from punctual.celery import canvas, coroutines, reconnection, requirements, revocations, spawning
 from punctual.celery.claiming import gate
 from punctual.celery.claiming.cancelled_runs import CancelledRuns
 from punctual.celery.claiming.claimer import Claimant
@@ -84,7 +84,7 @@ class Reporter:
         revocations.install(app, self.revoked)
         spawning.call_in_children(app, _prepare_spawned, worker, os.getpid(), deferral.threshold(app), channels)
         vars(app)[ATTRIBUTE] = self
-        app.steps["consumer"].add(_Step)
+        app.steps["consumer"].update([_Step, reconnection.Step])
 
     def pass_state(self, consumer: Any) -> None:
         """Start the helper process if there is none, and pass the state of the worker to it."""
