@@ -1,7 +1,7 @@
 """Keeps the slots of a connected app's tasks while returning workers read the app's reports.
 
 An open run may have ended long ago, so it is no reason for `overlap: skip` yet. The slot is held instead, and starts
-once that end is recorded. While no worker runs, slots are skipped as usual, because nothing would bound their number.
+once that end is recorded. While no worker can read reports, slots are skipped as usual, because they would pile up.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from app import db, settings
 from app.db import run_conditions
 from app.enums import Catchup, NodeKind, Overlap, Reason, RunState, Trigger, Wait
 from app.models import Node, Run, TaskLike
-from app.monitoring import nodes
+from app.monitoring import broker_outages, nodes
 from app.runs.apps import external
 from app.schedules import policies
 from app.telemetry import metrics
@@ -40,7 +40,7 @@ def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]
         return set()
     is_read = _find_recovering_queues(session, now)
     tasks = [task for task in tasks if task.queue in is_read]
-    if not tasks:
+    if not tasks or broker_outages.find(session, now).silences_apps:
         return set()
     _skip_overlapping(session, now, [task for task in tasks if is_read[task.queue]])
     lines = _find_lines(session, tasks)

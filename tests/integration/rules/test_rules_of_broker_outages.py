@@ -55,3 +55,15 @@ def test_a_run_of_an_app_occupies_no_limit_while_it_cannot_be_sent(system):
         of_app = system.create(target="shop.note", args=["late", 0], limit="one", priority=9)
         assert outcomes(system.ended(system.create(limit="one"))) == [("succeeded", 1)]
     assert outcomes(system.ended(of_app)) == [("succeeded", 1)]
+
+
+@pytest.mark.thorough
+def test_the_slots_of_an_app_do_not_pile_up_if_the_broker_fails_soon_after_the_start_of_the_workers(system):
+    system.add_app()
+    task = system.create(target="shop.note", args=["often", 0], schedule={"type": "interval", "every": 2})
+    system.run_for(3)
+    with system.broker.outage():
+        system.run_for(20)
+        runs = system.runs(task)
+    assert len([run for run in runs if run["waits_for"] == "run"]) <= 2
+    assert len([run for run in runs if run["reason"] == "overlap"]) >= 6
