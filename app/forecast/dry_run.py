@@ -133,7 +133,7 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
     others = _read_others(session, now, stored, task_id)
     before = groups.read(session, others.start, others.minutes, [task_id])
     with db.rolled_back(session):
-        locked = lifecycle.lock(session, task_id)
+        locked = lifecycle.lock(session, task_id, changes=fields)
         earlier = losses.remember(locked)
         warnings = sent_back.change_warnings(fields, locked)
         task = lifecycle.change(session, now, task_id, fields, version=version)

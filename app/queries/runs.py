@@ -16,7 +16,7 @@ from app.db import run_conditions
 from app.enums import OPEN, RunState
 from app.models import Attempt, Incident, Run, Task
 from app.queries import pagination
-from app.queries.matching import letter_case, run_tasks, task_terms
+from app.queries.matching import letter_case, task_terms
 from app.queries.output import Output, output
 from app.queries.pagination import Order, Page
 from app.queries.tasks import find_task
@@ -29,6 +29,8 @@ MAX_SORTED = 1_000
 
 AmongTasks = Callable[[Any], ColumnElement[bool]]
 """Returns the condition that a column has the id of one of some tasks."""
+
+_NAMED = Task.__table__.alias("named").c
 
 NEWEST_SLOT = Order(column=Run.scheduled_for, ascending=False, parse=pagination.parse_time)
 
@@ -72,22 +74,30 @@ def _looks_up_tasks(session: Session, filters: Mapping[str, Any]) -> bool:
     return filters.get("task_id") is None and (is_restricted or bool(is_by_task))
 
 
-def _narrow(session: Session, filters: Mapping[str, Any]) -> tuple[Select[Run], list[UUID] | None]:
-    """Return `matching_runs`, and their tasks if a name or a target selects few. PostgreSQL can then look these up."""
-    query = matching_runs(**filters)
+def _find_tasks(session: Session, filters: Mapping[str, Any]) -> list[UUID] | None:
+    """Return the tasks that a name or a target selects, if they are few. PostgreSQL can then look up their runs."""
     q, target = filters.get("q"), filters.get("target")
     if filters.get("task_id") is not None or not (q or target):
-        return query, None
-    task_ids = run_tasks.find(session, q, target)
-    if task_ids is not None:
-        return query.where(Run.task_id == any_(literal(task_ids, ARRAY(Uuid())))), task_ids
-    if shards.others():  # see `_looks_up_tasks`
-        query = query.where(exists().where(Task.id == Run.task_id))
-    return query, None
+        return None
+    known: dict[tuple[str | None, str | None], list[UUID]] = session.info.setdefault("tasks_of_runs", {})
+    if (q, target) not in known:  # each tab of the page counts its runs
+        query = _tasks_with(q, target).where(task_terms.candidates(session, q=q, target=target).include(_NAMED.id))
+        known[q, target] = list(db.execute(session, query.limit(task_terms.MAX_CANDIDATES + 1), {}).scalars())
+    return known[q, target] if len(known[q, target]) <= task_terms.MAX_CANDIDATES else None
+
+
+def _tasks_with(q: str | None, target: str | None) -> Select[UUID]:
+    query = select(_NAMED.id)
+    if q:
+        query = query.where(letter_case.contains(_NAMED.name, [q]))
+    if target:
+        query = query.where(_NAMED.target == target)
+    return query
 
 
 def _page(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
-    query, task_ids = _narrow(session, filters)
+    task_ids = _find_tasks(session, filters)
+    query = matching_runs(**filters, of_tasks=None if task_ids is None else _is_among(task_ids))
     states = {filters.get("state"), *filters.get("states", ())} - {None}
     if _are_few_and_open(session, states):
         # No index has this order. After a burst, the statistics still promise many open runs, so PostgreSQL would read
@@ -97,9 +107,10 @@ def _page(session: Session, *, limit: int, after: str | None, **filters: Any) ->
         # other states are rare, so their own indexes are quicker than a search in the long history of a task
         is_frequent = states <= {RunState.SUCCEEDED}
         if is_frequent or _have_few_runs(session, tasks):
-            unnarrowed = pagination.following(matching_runs(**filters), NEWEST_SLOT, Run.id, after)
-            ids = _first_ids(unnarrowed, tasks, limit + 1)
-            query = matching_runs(**filters).where(Run.id == func.any(func.array(ids.scalar_subquery())))
+            if task_ids is not None:  # `_first_ids` looks at no other task
+                query = matching_runs(**filters, of_tasks=true())
+            ids = _first_ids(pagination.following(query, NEWEST_SLOT, Run.id, after), tasks, limit + 1)
+            query = query.where(Run.id == func.any(func.array(ids.scalar_subquery())))
     return pagination.page(session, query, NEWEST_SLOT, Run.id, limit, after)
 
 
@@ -110,6 +121,10 @@ def _are_few_and_open(session: Session, states: set[Any]) -> bool:
         return True
     in_index = select(Run.state).where(run_conditions.in_state(*states)).order_by(Run.state)
     return db.execute(session, in_index.offset(MAX_SORTED).limit(1), {}).first() is None
+
+
+def _is_among(task_ids: list[UUID]) -> ColumnElement[bool]:
+    return Run.task_id == any_(literal(task_ids, ARRAY(Uuid())))
 
 
 def _few_tasks(session: Session, task_ids: list[UUID] | None) -> AmongTasks | None:
@@ -147,7 +162,9 @@ def count_runs(session: Session, maximum: int, **filters: Any) -> int:
     """Return the number of runs with the filters of `matching_runs`, at most `maximum`."""
 
     def count(shard: Session) -> int:
-        found = _narrow(shard, filters)[0].with_only_columns(Run.id).limit(maximum)
+        task_ids = _find_tasks(shard, filters)
+        query = matching_runs(**filters, of_tasks=None if task_ids is None else _is_among(task_ids))
+        found = query.with_only_columns(Run.id).limit(maximum)
         return shard.scalar(select(func.count()).select_from(found.subquery())) or 0
 
     if not _looks_up_tasks(session, filters):
@@ -155,7 +172,7 @@ def count_runs(session: Session, maximum: int, **filters: Any) -> int:
     return min(maximum, sum(shards.ask_each(session, count)))
 
 
-def matching_runs(
+def matching_runs(  # noqa: PLR0913 - one for each filter
     *,
     state: RunState | None = None,
     states: Collection[RunState] = (),
@@ -165,8 +182,11 @@ def matching_runs(
     q: str | None = None,
     since: datetime | None = None,
     until: datetime | None = None,
+    of_tasks: ColumnElement[bool] | None = None,
 ) -> Select[Run]:
-    """Return a query for runs. `q` is a part of the task's name. Slots at `since` and `until` are included.
+    """Return a query for runs. Slots at `since` and `until` are included.
+
+    `target` and `q`, a part of the name, select tasks as they are now. `of_tasks` replaces the search for these tasks.
 
     Runs of system tasks are included only if `task_id` or `target` is given. `cause` selects the runs between the first
     and the last failure of each incident with this cause. The filters may be columns of an outer query.
@@ -176,10 +196,8 @@ def matching_runs(
         query = query.where(run_conditions.in_state(*([state] if state else states)))
     if task_id is not None:
         query = query.where(Run.task_id == task_id)
-    if target:
-        query = query.where(Run.target == target)
-    if q:
-        query = query.where(letter_case.contains(Run.task_name, [q]))
+    if q or target:
+        query = query.where(Run.task_id.in_(_tasks_with(q, target)) if of_tasks is None else of_tasks)
     if task_id is None and not target:
         query = query.where(~models.is_system(Run))
     if cause is not None:

@@ -134,6 +134,11 @@ def describe_links(session: Session, tasks: Sequence[Any], new_ids: Collection[U
     return links
 
 
+def lock_with_followers(session: Session, task_id: UUID) -> None:
+    """Lock the tasks that `pass_on` changes, in the order of `db.lock_rows`. Call it before you lock the task."""
+    db.execute(session, _LOCK_WITH_FOLLOWERS, {"id": task_id})
+
+
 def pass_on(session: Session, task: Task) -> None:
     """Give the name of a changed task to its followers, and its time zone to the rest of its chain."""
     session.flush()
@@ -364,6 +369,17 @@ _INHERIT = text("""
     )
     UPDATE tasks SET inherited_timezone = zone
     FROM later WHERE tasks.id = later.id AND inherited_timezone IS DISTINCT FROM zone
+""")
+
+_LOCK_WITH_FOLLOWERS = text("""
+    WITH RECURSIVE later (id) AS (
+        SELECT CAST(:id AS uuid)
+        UNION
+        SELECT follower.id FROM later, LATERAL (
+            SELECT id FROM public.tasks WHERE predecessor_id = later.id AND state IN ('active', 'paused') OFFSET 0
+        ) AS follower
+    )
+    SELECT FROM public.tasks WHERE id = ANY (array(SELECT id FROM later)) ORDER BY id FOR NO KEY UPDATE
 """)
 
 # The version stays, because no client has changed the followers.

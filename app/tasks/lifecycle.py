@@ -4,7 +4,7 @@ Each function takes a session and `now`, and never commits. `fields` are the res
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal
 from uuid import UUID
@@ -110,7 +110,7 @@ def change(
 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if another task has the name.
     """
-    task = lock(session, task_id, version)
+    task = lock(session, task_id, version, changes=fields if links else ())
     fields = sent_back.check_change(fields, task)
     fields = arguments.restore_secrets(fields, task)
     _check_change(session, task, fields)
@@ -394,8 +394,20 @@ def mark_changed(session: Session, task: Task, now: datetime, *, keeps_auto_paus
     wakeup.send(session, task.bucket)
 
 
-def lock(session: Session, task_id: UUID, version: int | None = None, *, allows_deleted: bool = False) -> Task:
-    """Lock a task for a client's change. Raise NotFound, PreconditionFailed, or Forbidden for a system task."""
+def lock(
+    session: Session,
+    task_id: UUID,
+    version: int | None = None,
+    *,
+    allows_deleted: bool = False,
+    changes: Collection[str] = (),
+) -> Task:
+    """Lock a task for a client's change. Raise NotFound, PreconditionFailed, or Forbidden for a system task.
+
+    `changes` are the fields that will change.
+    """
+    if "name" in changes or "schedule" in changes:
+        chains.lock_with_followers(session, task_id)
     query = select(Task).where(Task.id == task_id)
     if not allows_deleted:
         query = query.where(Task.state != TaskState.DELETED)

@@ -13,9 +13,6 @@ INTERVAL = 2.0
 
 MAX_CELERY_PAUSE = 30.0
 
-PAUSE_OPTIONS = ("interval_start", "interval_step", "interval_max")
-"""The transport options with which an app can ask for longer pauses."""
-
 ErrorHandler = Callable[[Exception, float], None]
 
 
@@ -25,9 +22,6 @@ class Step(bootsteps.Step):  # type: ignore[misc]
     name = "punctual.Reconnection"
 
     def create(self, consumer: Any) -> None:
-        options = consumer.app.conf.broker_transport_options or {}
-        if any((options.get(name) or 0) > INTERVAL for name in PAUSE_OPTIONS):
-            return
         if type(consumer).ensure_connected is Consumer.ensure_connected:
             consumer.ensure_connected = partial(_ensure_connected, consumer.ensure_connected)
 

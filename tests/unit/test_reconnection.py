@@ -59,8 +59,8 @@ def reconnect(monkeypatch, caplog):
 
 @pytest.mark.parametrize(
     "settings",
-    [{}, {"broker_connection_max_retries": None}, {"broker_transport_options": {"interval_max": 0.5}}],
-    ids=["default", "forever", "impatient producer"],
+    [{}, {"broker_connection_max_retries": None}, {"broker_transport_options": {"interval_max": 3}}],
+    ids=["default", "forever", "option of producers"],
 )
 def test_a_worker_reconnects_within_two_seconds_after_a_long_outage(reconnect, settings):
     seen = reconnect(601, **settings)
@@ -75,10 +75,5 @@ def test_a_worker_logs_as_often_and_gives_up_as_late_as_with_celery(reconnect, r
     assert (ours.now, ours.errors, ours.has_given_up) == (celerys.now, retries, True)
 
 
-@pytest.mark.parametrize(
-    "choice",
-    [{"consumer_class": OwnConsumer}, {"broker_transport_options": {"interval_max": 30}}],
-    ids=["consumer", "transport option"],
-)
-def test_an_app_keeps_its_own_pauses(reconnect, choice):
-    assert reconnect(601, **choice).longest_pause == 30
+def test_an_app_keeps_its_own_pauses(reconnect):
+    assert reconnect(601, consumer_class=OwnConsumer).longest_pause == 30

@@ -184,7 +184,7 @@ def change_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Change the given fields of a task."""
     task_id = _pop_task_id(session, fields)
     changes = schemas.load(schemas.TaskChangeSchema(), fields)
-    warnings = sent_back.change_warnings(changes, lifecycle.lock(session, task_id))
+    warnings = sent_back.change_warnings(changes, lifecycle.lock(session, task_id, changes=changes))
     task = lifecycle.change(session, now, task_id, changes)
     return _with_warnings(_dump_task(task), [*warnings, *argument_warnings.of_task(session, task)])
 

@@ -47,6 +47,9 @@ def fail_all(
     if not failures:
         return {}
     unique = list({each.reference: each for each in failures}.values())  # a run can be in two messages
+    if task_ids := {each.reference.task for each in unique if not each.is_requeued}:
+        # before the runs, because `pausing` may need them
+        db.lock_rows(session, Task, Task.id.in_(task_ids), Task.pause_after_failures.is_not(None))
     decided = [
         _Decided(failure, facts, policy.decide(failure, facts, random.random()))  # noqa: S311 - guards nothing
         for failure, facts in _lock(session, unique)

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from app import db, errors
 from app.dispatch import followers, from_end, planning, positions, wakeup
 from app.enums import Catchup, Reason, Trigger
-from app.models import Task
+from app.models import Run, Task
 from app.runs import expiry, kept_slots, transitions
 from app.runs.apps import resends
 from app.schedules import counting, policies
@@ -151,9 +151,10 @@ def _settle_followers(session: Session, now: datetime, tasks: Sequence[Task], *,
         return
     runs = followers.plan(session, now, due)
     transitions.record(session, now, runs, replaces_skipped=True)
-    for task in due:
-        if task.expires is not None:
-            expiry.update_deadlines(session, task)
+    if expiring := [task for task in due if task.expires is not None]:
+        db.lock_rows(session, Run, Run.task_id.in_([task.id for task in expiring]), Run.finished_at.is_(None))
+    for task in expiring:
+        expiry.update_deadlines(session, task)
     followers.count_runs({task.id: task for task in due}, runs)
     followers.report_left_out(session, runs)
     _set_due_at(session, now, [run for run in runs if run.task.id in one_time_ids])

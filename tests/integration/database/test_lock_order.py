@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from sqlalchemy import select, text, update
 from support.firing import fire
+from support.run_rows import failing
 
 from app import db
 from app.bulk_runs import cancellations
@@ -67,6 +68,12 @@ def holding(model, row_id):
         yield session
 
 
+def wait_until_blocked(holder, future):
+    while not holder.scalar(WAITERS):
+        assert not future.done(), future.result()
+        time.sleep(0.01)
+
+
 def locked_beyond_first(model, step):
     """Hold the first row until the step waits for it. Return the number of other rows that the step has locked."""
     with db.transaction() as session:
@@ -74,9 +81,7 @@ def locked_beyond_first(model, step):
     with ThreadPoolExecutor(1) as pool:
         with holding(model, ids[0]) as session:
             future = pool.submit(step)
-            while not future.done() and not session.scalar(WAITERS):
-                time.sleep(0.01)
-            assert not future.done(), future.result()
+            wait_until_blocked(session, future)
             free = session.scalars(select(model.id).with_for_update(skip_locked=True)).all()
         future.result()
     return len(ids) - len(free)
@@ -151,6 +156,23 @@ def test_a_deletion_in_batches_locks_no_task_before_it_has_chosen_its_batch(task
             session.execute(update(Task).where(Task.id == later.id).values(predecessor_id=earlier.id))
     with holding(Task, tasks[0].id), db.transaction() as session:
         assert bulk.delete(session, db.now(session), {}).tasks == 2
+
+
+def test_a_rename_locks_a_task_and_its_followers_in_order(tasks, client):
+    with db.transaction() as session:
+        session.execute(update(Task).where(Task.id == tasks[0].id).values(predecessor_id=tasks[1].id))
+    assert locked_beyond_first(Task, lambda: client.patch(f"/api/v1/tasks/{tasks[1].id}", json={"name": "new"})) == 0
+
+
+def test_a_failure_locks_a_task_that_it_may_pause_before_its_run(sent):
+    claim(sent)
+    reference = sent[0].reference
+    with db.transaction() as session:
+        session.execute(update(Task).values(pause_after_failures=3, max_attempts=1))
+    with ThreadPoolExecutor(1) as pool, holding(Task, reference.task) as session:
+        future = pool.submit(failing, reference)
+        wait_until_blocked(session, future)
+        assert len(session.scalars(select(Run.id).with_for_update(skip_locked=True)).all()) == COUNT
 
 
 def test_the_beat_waits_for_no_locked_task_and_syncs_it_later(tasks):

@@ -181,19 +181,19 @@ def test_the_run_of_a_notification_does_not_show_the_path_of_its_webhook(client,
         assert "a-long-secret" not in response.text
 
 
-def test_runs_are_found_by_the_name_and_target_that_they_had(browser, client, register):
+def test_all_runs_of_a_task_are_found_by_its_present_name_and_target(browser, client, register):
     task = register(name="old-export")
     first = client.post(f"/api/v1/tasks/{task['id']}/run").json["id"]
     client.patch(f"/api/v1/tasks/{task['id']}", json={"name": "new-export", "target": "debug.fail"})
     second = client.post(f"/api/v1/tasks/{task['id']}/run").json["id"]
     client.delete(f"/api/v1/tasks/{task['id']}")
     for query, expected in {
-        "q=OLD-": [first],
-        "q=new-": [second],
+        "q=old-": [],
+        "q=NEW-": [first, second],
         "q=ex": [first, second],
-        "target=debug.echo": [first],
-        "target=debug.fail&q=export": [second],
-        "target=debug.fail&q=old": [],
+        "target=debug.echo": [],
+        "target=debug.fail&q=export": [first, second],
+        "target=debug.fail&q=import": [],
     }.items():
         page = browser.get(f"/runs?{query}").text
         assert [run for run in (first, second) if run in page] == expected, query

@@ -185,7 +185,7 @@ def _change(
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
-        locked = lifecycle.lock(session, task_id)
+        locked = lifecycle.lock(session, task_id, changes=fields)
         before = losses.remember(locked)
         warnings = sent_back.change_warnings(fields, locked)
         now = db.now(session)
