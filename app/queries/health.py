@@ -140,9 +140,7 @@ _HEALTH = text(f"""
     ) AS failing ON true
     LEFT JOIN LATERAL (
         SELECT id, error FROM runs
-        WHERE failing.last_slot IS NOT NULL
-            AND (task_id, scheduled_for) BETWEEN (tasks.id, failing.last_slot) AND (tasks.id, failing.last_slot)
-        OFFSET 0
+        WHERE task_id = tasks.id AND scheduled_for BETWEEN failing.last_slot AND failing.last_slot OFFSET 0
     ) AS last_failure ON true
     LEFT JOIN LATERAL (
         SELECT last_seen_at

@@ -50,6 +50,8 @@ ALLOWED = (
     ["GET /tasks?search=zz"],
     # Reads the index of all names, unless another filter leaves few tasks. Most locales do not sort names by prefix.
     ["POST /api/v1/tasks/search"],
+    # Counts the tasks that are left, to show the progress. The click changes all of them.
+    ["POST /tasks/pause-all"],
     # Reads all tasks. An index on schedules would slow down the creation of every task.
     ["GET /tasks?due_with=*"],
     # Reads the runs in the selected period. An index on names or targets would slow down every run.
