@@ -47,9 +47,6 @@ def fail_all(
     if not failures:
         return {}
     unique = list({each.reference: each for each in failures}.values())  # a run can be in two messages
-    if task_ids := {each.reference.task for each in unique if not each.is_requeued}:
-        # before the runs, because `pausing` may need them
-        db.lock_rows(session, Task, Task.id.in_(task_ids), Task.pause_after_failures.is_not(None))
     decided = [
         _Decided(failure, facts, policy.decide(failure, facts, random.random()))  # noqa: S311 - guards nothing
         for failure, facts in _lock(session, unique)
@@ -76,6 +73,7 @@ def _lock(session: Session, failures: Sequence[Failure]) -> list[tuple[Failure, 
     if len(failures) > 1:
         db.join_by_key(session)
     values = run_conditions.attempts_values([each.reference for each in failures], position=range(len(failures)))
+    values["pausable"] = [each.reference.task for each in failures if not each.is_requeued]
     names = {"external_queues": list(settings.load().external_queues), "built_in": list(BUILT_IN_TARGETS)}
     return [(failures[row[0]], Facts._make(row[1:])) for row in db.execute(session, _LOCK_RUNS, values | names).all()]
 
@@ -244,6 +242,12 @@ _LOCK_RUNS = text(f"""
         WHERE wanted.attempt > 1 AND run_id = wanted.id AND attempts.scheduled_for = slot
             AND outcome IN ('requeued', 'busy', 'lost', 'cancelled')
     ) AS past
+    WHERE ( -- always true. It locks the tasks that `pausing` may need, because tasks are locked before runs
+        SELECT count(*) FROM (
+            SELECT FROM tasks WHERE id = ANY (CAST(:pausable AS uuid[])) AND pause_after_failures IS NOT NULL
+            ORDER BY id FOR NO KEY UPDATE
+        ) AS locked
+    ) >= 0
     ORDER BY runs.id
     FOR UPDATE OF runs
 """)  # noqa: S608 - constants

@@ -114,7 +114,7 @@ def test_a_task_that_cannot_be_converted_stops_the_import_unless_it_may_be_skipp
     assert "nothing was imported" in stopped.stderr
     assert stopped.script.requests == []
     options = ["--skip-unconvertible", "--prefix", "web1: ", "--label", "from:cron", "--queue", "web1"]
-    _, sent = punctual({"POST /tasks/import": import_result, "GET /tasks": EMPTY}, *words, *options).script.of(
+    _, sent = punctual({"POST /tasks/import": import_result, "POST /tasks/search": EMPTY}, *words, *options).script.of(
         "/tasks/import"
     )
     [task] = sent["body"]["items"]
@@ -124,7 +124,7 @@ def test_a_task_that_cannot_be_converted_stops_the_import_unless_it_may_be_skipp
 
 def test_a_crontab_without_a_time_zone_uses_the_zone_of_this_machine(punctual, monkeypatch):
     monkeypatch.setenv("TZ", "Europe/Paris")
-    answers = {"POST /tasks/import": import_result, "GET /tasks": EMPTY}
+    answers = {"POST /tasks/import": import_result, "POST /tasks/search": EMPTY}
     result = punctual(answers, "import", "-", "--from", "crontab", stdin="0 1 * * * x\n")
     assert "interpreting its times as Europe/Paris" in result.stderr
     assert result.script.requests[2]["body"]["items"][0]["schedule"]["timezone"] == "Europe/Paris"

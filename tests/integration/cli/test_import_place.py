@@ -118,7 +118,7 @@ def test_control_characters_of_a_directory_do_not_reach_the_terminal(punctual):
 def test_the_import_continues_if_the_server_does_not_name_the_machines(scripted):
     answers = {
         "GET /cluster": (403, {"message": "No."}, {}),
-        "GET /tasks": {"items": [], "next": None},
+        "POST /tasks/search": {"items": [], "next": None},
         "POST /tasks/import": {"created": ["a"], "updated": [], "unchanged": [], "deleted": []},
     }
     result = scripted(answers, *IMPORT, stdin=LINES)
