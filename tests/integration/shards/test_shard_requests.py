@@ -262,7 +262,7 @@ def test_buttons_of_the_pages_reach_both_shards(client, send):
 def test_each_endpoint_that_may_write_has_a_shard(app):
     choose_by_themselves = {
         *("ui.cancel_runs", "ui.change_selected_tasks", "ui.dismiss_cause", "ui.pause_all", "ui.restore_tasks"),
-        *("ui.resume_all", "ui.sign_in", "ui.sign_out", "schedules.preview", "schedules.read_days"),
+        *("ui.resume_all", "ui.sign_in", "ui.sign_out", "schedules.preview", "schedules.read_days", "tasks.search"),
     }
     unlisted = {
         rule.endpoint
