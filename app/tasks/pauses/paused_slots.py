@@ -78,6 +78,8 @@ def may_have_backlog(task: Task) -> bool:
 
 
 def _has_missed(session: Session, now: datetime, task: Task) -> bool:
+    if task.next_run_at is not None and task.next_run_at > now and planning.current(task, now) is task:
+        return False  # its slot stays, so its calendar need not be held
     retiming.retime_locked(session, now, task)
     return task.next_run_at is not None and task.next_run_at <= now
 
