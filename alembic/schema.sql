@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0155. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0156. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -191,6 +191,8 @@ BEGIN
         WHERE t.id = ANY (ids) AND t.state = 'deleted' AND t.updated_at < now() - interval '1 day'
             AND NOT EXISTS (SELECT FROM runs r WHERE r.task_id = t.id)
         RETURNING t.id
+    ), kept AS (
+        DELETE FROM last_successes WHERE task_id = ANY (ARRAY(SELECT id FROM deleted))
     )
     SELECT count(*) FROM deleted INTO forgotten;
     RETURN forgotten;
@@ -342,6 +344,8 @@ AS $function$
 DECLARE
     has_follower boolean;
     has_report boolean;
+    has_reader boolean;
+    has_skip boolean;
 BEGIN
     -- most statements end no run with a follower or a report, and a lookup costs less than an INSERT without rows
     SELECT EXISTS (
@@ -357,7 +361,11 @@ BEGIN
             SELECT FROM tasks WHERE id = run.task_id AND notify ? 'runs' OFFSET 0
         ) AS task
         WHERE run.state IN ('succeeded', 'failed')
-    ) INTO has_follower, has_report;
+    ), (SELECT task_id FROM last_successes ORDER BY task_id LIMIT 1) IS NOT NULL AND EXISTS (
+        SELECT FROM new_runs AS run, LATERAL (SELECT FROM last_successes WHERE task_id = run.task_id OFFSET 0) AS kept
+        WHERE run.state = 'succeeded'
+    ), EXISTS (SELECT FROM new_runs WHERE reason = 'nothing_to_do')
+    INTO has_follower, has_report, has_reader, has_skip;
     IF has_follower THEN
         INSERT INTO due_followers (
             task_id, slot, run_id, run_name, run_state, run_trigger, result, error, due_at, planned_for
@@ -385,6 +393,26 @@ BEGIN
             AND (run.id, run.state) NOT IN (SELECT id, state FROM old_runs)
             AND (run.before_retry IS NOT NULL OR run.id NOT IN (SELECT id FROM old_runs WHERE before_retry IS NOT NULL))
         ON CONFLICT DO NOTHING;
+    END IF;
+    IF has_reader THEN
+        -- an UPDATE would lock its rows in any order
+        INSERT INTO last_successes AS kept (task_id, run_id, planned_for, started_at, result)
+        SELECT DISTINCT ON (run.task_id) run.task_id, run.id, coalesce(run.planned_for, run.scheduled_for),
+            coalesce(run.started_at, run.finished_at), run.result
+        FROM new_runs AS run, LATERAL (SELECT FROM last_successes WHERE task_id = run.task_id OFFSET 0) AS tracked
+        WHERE run.state = 'succeeded'
+            AND (run.kwargs IS NULL OR run.planned_for = date_trunc('milliseconds', run.planned_for))
+        ORDER BY 1, 3 DESC
+        ON CONFLICT (task_id) DO UPDATE
+        SET run_id = excluded.run_id, planned_for = excluded.planned_for, started_at = excluded.started_at,
+            result = excluded.result
+        WHERE coalesce(kept.planned_for < excluded.planned_for, true);
+    END IF;
+    IF has_skip THEN
+        PERFORM note_skip(task_id, scheduled_for, id, task_name, trigger, finished_at, planned_for)
+        FROM new_runs
+        WHERE state = 'skipped' AND reason = 'nothing_to_do'
+            AND id IN (SELECT id FROM old_runs WHERE state = 'running');
     END IF;
     RETURN NULL;
 END
@@ -414,6 +442,39 @@ BEGIN
 END
 $function$;
 REVOKE ALL ON FUNCTION note_outgoing_outcomes() FROM PUBLIC;
+
+CREATE FUNCTION note_skip(task uuid, its_slot timestamp with time zone, run uuid, its_name text, its_trigger text, ended_at timestamp with time zone, planned timestamp with time zone)
+ RETURNS void
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'public', 'pg_temp'
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+BEGIN
+    -- a skip starts only the waits after its task, and passes the active tasks between them
+    WITH RECURSIVE reached (id, is_wait) AS (
+        SELECT task, false
+        UNION
+        SELECT follower.id, follower.is_wait FROM reached, LATERAL (
+            SELECT id, target = 'upstream.wait' AND wait_scope IS NOT NULL AS is_wait, state FROM tasks
+            WHERE predecessor_id = reached.id AND state IN ('active', 'paused') AND schedule ->> 'on' <> 'failed'
+            OFFSET 0
+        ) AS follower
+        WHERE NOT reached.is_wait AND (follower.is_wait OR follower.state = 'active')
+    ), local_waits AS (
+        INSERT INTO due_followers (task_id, slot, run_id, run_name, run_state, run_trigger, due_at, planned_for)
+        SELECT id, its_slot, run, its_name, 'skipped', its_trigger, ended_at, planned FROM reached WHERE is_wait
+        ON CONFLICT DO NOTHING
+    )
+    INSERT INTO outgoing_outcomes (shard, run_id, run_state, task_id, slot, run_name, run_trigger, due_at, planned_for)
+    SELECT shard, run, 'skipped', id, its_slot, its_name, its_trigger, ended_at, planned
+    FROM reached JOIN followed_tasks ON task_id = id
+    WHERE NOT is_wait
+    ON CONFLICT DO NOTHING;
+END
+$function$;
+REVOKE ALL ON FUNCTION note_skip(uuid, timestamp with time zone, uuid, text, text, timestamp with time zone, timestamp with time zone) FROM PUBLIC;
 
 CREATE FUNCTION note_unchecked_tasks()
  RETURNS trigger
@@ -735,6 +796,15 @@ CREATE TABLE keys (
 );
 CREATE INDEX ix_keys_created ON keys (created_at, id);
 
+CREATE TABLE last_successes (
+    task_id uuid NOT NULL,
+    run_id uuid,
+    planned_for timestamp with time zone,
+    started_at timestamp with time zone,
+    result jsonb,
+    CONSTRAINT pk_last_successes PRIMARY KEY (task_id)
+);
+
 CREATE TABLE limits (
     name text NOT NULL,
     concurrency integer,
@@ -798,7 +868,7 @@ CREATE TABLE outgoing_outcomes (
     error jsonb,
     due_at timestamp with time zone NOT NULL,
     planned_for timestamp with time zone,
-    CONSTRAINT pk_outgoing_outcomes PRIMARY KEY (shard, run_id, run_state)
+    CONSTRAINT pk_outgoing_outcomes PRIMARY KEY (shard, run_id, run_state, task_id)
 );
 CREATE INDEX ix_outgoing_outcomes_shard_due_at ON outgoing_outcomes (shard, due_at);
 CREATE CONSTRAINT TRIGGER recount AFTER INSERT ON outgoing_outcomes DEFERRABLE INITIALLY DEFERRED
@@ -886,7 +956,7 @@ CREATE TABLE runs (
     retried_at timestamp with time zone,
     repeat_of uuid,
     before_retry jsonb,
-    CONSTRAINT ck_runs_reason CHECK ((reason = ANY (ARRAY['error', 'timeout', 'lost', 'rejected', 'busy', 'by_user', 'overlap', 'task_deleted', 'missed', 'paused', 'expired']))),
+    CONSTRAINT ck_runs_reason CHECK ((reason = ANY (ARRAY['error', 'timeout', 'lost', 'rejected', 'busy', 'by_user', 'overlap', 'task_deleted', 'missed', 'paused', 'expired', 'nothing_to_do']))),
     CONSTRAINT ck_runs_state CHECK ((state = ANY (ARRAY['pending', 'queued', 'running', 'retrying', 'succeeded', 'failed', 'cancelled', 'skipped']))),
     CONSTRAINT ck_runs_trigger CHECK ((trigger = ANY (ARRAY['schedule', 'manual', 'backfill']))),
     CONSTRAINT ck_runs_waits_for CHECK ((waits_for = ANY (ARRAY['run', 'limit', 'resume']))),

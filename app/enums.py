@@ -60,7 +60,7 @@ class RunState(StrEnum):
     """No attempts are left. A person can request another attempt."""
     CANCELLED = "cancelled"
     SKIPPED = "skipped"
-    """Recorded, but not executed. A backfill makes it pending."""
+    """Recorded, but not executed, so that a backfill makes it pending. Or it had nothing to do."""
 
 
 class Health(StrEnum):
@@ -198,6 +198,8 @@ class Reason(StrEnum):
     PAUSED = "paused"
     EXPIRED = "expired"
     """The run did not start before its deadline, see `app.runs.expiry`."""
+    NOTHING_TO_DO = "nothing_to_do"
+    """Its target has raised `punctual.Skip`. Unlike other skipped runs, it was executed."""
 
 
 class Trigger(StrEnum):

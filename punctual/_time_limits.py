@@ -4,6 +4,9 @@ from punctual.types import Json
 
 DEFAULT_TIMEOUT = 300
 
+WAIT_TIMEOUT = 7_200
+"""The default timeout of `upstream.wait`, unless its period is shorter."""
+
 WITHOUT_OPTIONS = frozenset({"http.request", "shell.run", "upstream.wait", "debug.echo", "debug.fail", "debug.sleep"})
 """The built-in targets. Unlike a user's function, they have no Celery time limit or retries that a task could take."""
 

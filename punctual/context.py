@@ -1,11 +1,12 @@
 """The run that a target executes: its task, slot and attempt."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
+from types import EllipsisType
 from typing import Any
 
 from punctual.execution import excerpts, threads
@@ -34,6 +35,21 @@ def decode_cause(text: str | None) -> Cause | None:
     return Cause(**fields)
 
 
+@dataclass(frozen=True, kw_only=True)
+class LastSuccess:
+    """The successful run of a task with the latest planned time."""
+
+    id: str
+    planned_for: datetime
+    """In the time zone of the task's schedule."""
+    started_at: datetime
+    result: Any = None
+    """The return value of its target, as JSON keeps it. Reading a truncated part fails the run."""
+
+
+_LAST_SUCCESS = "_last_success"
+"""The attribute of a run with that value, or with the function that reads it. As a field, `asdict` would read it."""
+
 _SLOT: Any = None
 """The default of `planned_for`, which is never None after the construction."""
 
@@ -57,6 +73,21 @@ class CurrentRun:
     def __post_init__(self) -> None:
         if self.planned_for is _SLOT:
             object.__setattr__(self, "planned_for", self.scheduled_for)
+
+    @property
+    def last_success(self) -> LastSuccess | None:
+        """The success of this task with the latest planned time, or None before the first one."""
+        if _LAST_SUCCESS not in vars(self):
+            if _current.get(None) is self:  # in a test
+                return None
+            raise RuntimeError("This copy of a run has no last_success. Read it from current_run(), and pass it on.")
+        if callable(read := vars(self)[_LAST_SUCCESS]):
+            vars(self)[_LAST_SUCCESS] = read(self)
+        success: LastSuccess | None = vars(self)[_LAST_SUCCESS]
+        return success
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: value for name, value in vars(self).items() if not callable(value)}
 
 
 _current: ContextVar[CurrentRun] = ContextVar("current_run")
@@ -83,11 +114,17 @@ def progress(fraction: float, text: str = "") -> None:
 
 
 @contextmanager
-def running(run: CurrentRun) -> Iterator[None]:
+def running(
+    run: CurrentRun,
+    *,
+    last_success: LastSuccess | Callable[[CurrentRun], LastSuccess | None] | EllipsisType | None = ...,
+) -> Iterator[None]:
     """Make `current_run` return this run, also in threads that are started meanwhile.
 
-    Workers call it; your tests can call it too.
+    Workers call it; your tests can call it too. The run has no `last_success` unless you give one.
     """
+    if last_success is not ...:
+        vars(run)[_LAST_SUCCESS] = last_success
     threads.inherit_context(_current)
     token = _current.set(run)
     try:

@@ -26,7 +26,8 @@ class Declaration:
             schedule_ = schedule_ | {"task": _declared_name(schedule_["task"])}
         task = {"name": target, "target": target} | self.fields | {"schedule": schedule_}
         if awaited := getattr(self.target, "awaited_tasks", None):
-            task["kwargs"] = {"tasks": [each if isinstance(each, str) else _declared_name(each) for each in awaited]}
+            names = [each if isinstance(each, str) else _declared_name(each) for each in awaited]
+            task["kwargs"] = task.get("kwargs", {}) | {"tasks": names}
         return task
 
 
@@ -106,10 +107,10 @@ def wait_for(
 ) -> str:
     """Declare a task that waits until these tasks have succeeded for the same period. Return its name, for `after`.
 
-    `tasks` are names or decorated functions. The other arguments are those of `schedule`, and `timeout` is the
-    deadline. Without `when`, it starts after the first of the tasks. If all of them recur, allow overlaps, so that a
-    failed period does not block the following ones:
-    `wait_for(extract, "rates", name="inputs-ready", timeout=7200, overlap="allow")`.
+    `tasks` are names or decorated functions. The other arguments are those of `schedule`, such as `timeout`
+    and `kwargs={"ahead": "9h"}`. Without `when`, it starts after the first of the tasks. If all of them recur, allow
+    overlaps, so that a failed period does not block the following ones:
+    `wait_for(extract, "rates", name="inputs-ready", overlap="allow")`.
     """
     if not tasks or not all(isinstance(task, str) or callable(task) for task in tasks):
         raise TypeError("wait_for: give one or more task names or decorated functions, each as its own argument")

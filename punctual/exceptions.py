@@ -1,4 +1,4 @@
-"""Exceptions with which a target controls its retries. For all others, the `retry` of the task decides."""
+"""Exceptions with which a target controls its outcome. For all others, the `retry` of the task decides."""
 
 import math
 from datetime import timedelta
@@ -35,6 +35,19 @@ class ReceiverBusy(RetryLater):
 
 class PermanentFailure(Exception):
     """Fail the run without another attempt, regardless of the task's `max_attempts`."""
+
+
+class Skip(Exception):
+    """End the run as `skipped`, because there is nothing to do. It causes no retry and no alert.
+
+    It starts no downstream task, except a wait. The message becomes the result of the run.
+    """
+
+
+def find_skip(exc: BaseException) -> Skip | None:
+    """Return the Skip that a function has raised. Celery's `autoretry_for` wraps it in a `Retry`."""
+    exc = unwrap(exc)
+    return next((each for each in (exc, vars(exc).get("exc")) if isinstance(each, Skip)), None)
 
 
 def after(exc: BaseException) -> float | None:

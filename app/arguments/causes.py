@@ -9,7 +9,9 @@ from typing import Any
 from punctual import Cause, PermanentFailure
 from punctual.execution import excerpts
 
-PATTERN = r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+|:excerpt)?)"
+RESULT = r"result(?:\.[^{}]+|:excerpt)?"
+
+PATTERN = rf"caused_by\.(?:run|task|state|error|{RESULT})"
 
 PREFIX = "caused_by."
 
@@ -40,14 +42,20 @@ def value(placeholder: str, cause: Cause | None) -> str:
             f"{{{{{placeholder}}}}} has no value, because no run of an upstream task caused this run."
             " Run the upstream task instead."
         )
-    name, *path = placeholder.removeprefix(PREFIX).split(".")
+    name = placeholder.removeprefix(PREFIX)
+    if name.startswith("result"):
+        return result_text(placeholder, cause.result, cause.task_name)
+    error = f"{cause.error['type']}: {cause.error['message']}" if cause.error else ""
+    return {"run": cause.id, "task": cause.task_name, "state": cause.state, "error": error}[name]
+
+
+def result_text(placeholder: str, result: Any, task_name: str) -> str:
+    """Return the text for a placeholder that reads a result. Raise ValueError if it has no value."""
+    source, name, *path = placeholder.split(".")
     if name == "result:excerpt":
-        return cause.result if isinstance(cause.result, str) else _to_json(excerpts.plain(cause.result))
-    if name != "result":
-        error = f"{cause.error['type']}: {cause.error['message']}" if cause.error else ""
-        return {"run": cause.id, "task": cause.task_name, "state": cause.state, "error": error}[name]
+        return result if isinstance(result, str) else _to_json(excerpts.plain(result))
     try:
-        return _read(excerpts.plain(cause.result), path, cause.task_name)
+        return _read(excerpts.plain(result), path, task_name, source)
     except ValueError as exc:
         raise type(exc)(f"{{{{{placeholder}}}}} has no value. {exc}") from None
 
@@ -69,13 +77,13 @@ def corrected(text: str) -> str | None:
     return f"{PREFIX}result{path}" if name == "result" and path.startswith(".") else PREFIX + name
 
 
-def _read(result: Any, path: list[str], task_name: str) -> str:
+def _read(result: Any, path: list[str], task_name: str, source: str) -> str:
     """Return a part of a result. Raise ValueError if it is missing or incomplete."""
     path, suffix = _split_suffix(result, path, task_name)
     parts = path[:1] or excerpts.cut_parts(result)
     has_excerpt = excerpts.is_of_command(result) or excerpts.is_response(result)
     accepts_loss = has_excerpt and suffix == "excerpt" and len(path) == 1
-    remedy = f" If a part is enough, write {{{{{PREFIX}result.{parts[0]}:excerpt}}}}." if has_excerpt and parts else ""
+    remedy = f" If a part is enough, write {{{{{source}.result.{parts[0]}:excerpt}}}}." if has_excerpt and parts else ""
     loss = excerpts.describe_cut(result, task_name, path[0] if path else None)
     if _is_kept_header(result, path):  # it is whole, even if other headers are missing
         path, loss = ["headers", path[1].lower(), *path[2:]], None

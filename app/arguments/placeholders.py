@@ -10,7 +10,8 @@ from typing import Any
 from urllib.parse import quote
 
 from app import redaction, secrets
-from app.arguments import causes, shell_scripts, shifts
+from app.arguments import causes, last_values, shell_scripts, shifts
+from app.arguments.last_values import LastValues
 from app.outgoing import safe_http
 from punctual import CurrentRun
 
@@ -26,8 +27,10 @@ ESCAPE = "literal:"
 PLACEHOLDER = re.compile(
     r"\{\{((?:literal:)*(?:url:|json:)?"
     rf"(?:task|run|attempt|(?:scheduled|planned)_for(?:{shifts.PATTERN})?(?::[^{{}}]+)?"
-    rf"|secret\.[^{{}}]+|{causes.PATTERN}))\}}\}}"
+    rf"|secret\.[^{{}}]+|{causes.PATTERN}|{last_values.PATTERN}))\}}\}}"
 )
+
+_LAST_VALUE = re.compile(rf"\{{\{{(?:url:|json:)?{last_values.PATTERN}\}}\}}")
 
 ENCODINGS: Mapping[str, Callable[[str], str]] = {
     "url:": lambda value: quote(value, safe="*" if value == redaction.MASK else ""),
@@ -116,9 +119,19 @@ def used_secrets(target: str, arguments: Mapping[str, Any]) -> list[tuple[str, s
     return used
 
 
-def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
-    """Return a call's arguments with the values of this run. Raise ValueError, for example if a secret is missing."""
-    return {name: _fill(target, arguments, name, run, secrets.reveal) for name in arguments}
+def uses_last_success(arguments: object) -> bool:
+    return last_values.PREFIX in str(arguments) and bool(_LAST_VALUE.search(str(arguments)))
+
+
+def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun, last: LastValues | None = None) -> dict[str, Any]:
+    """Return a call's arguments with the values of this run.
+
+    Raise ValueError, for example if a secret is missing. If they use the last success, raise Unread without `last`,
+    and Skip if that success has done the work of this run.
+    """
+    if last is None and uses_last_success(arguments):
+        raise last_values.Unread
+    return {name: _fill(target, arguments, name, run, secrets.reveal, last) for name in arguments}
 
 
 def fill_hidden(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
@@ -138,7 +151,12 @@ def fill_masked(url: str, run: CurrentRun) -> str:
 
 
 def _fill(
-    target: str, arguments: Mapping[str, Any], name: str, run: CurrentRun, reveal: Callable[[str, str], str]
+    target: str,
+    arguments: Mapping[str, Any],
+    name: str,
+    run: CurrentRun,
+    reveal: Callable[[str, str], str],
+    last: LastValues | None = None,
 ) -> Any:
     def replace(match: re.Match[str]) -> str:
         if match[1].startswith(ESCAPE):
@@ -151,6 +169,8 @@ def _fill(
         elif key.startswith(causes.PREFIX):
             # before a run exists, the placeholder stands for itself
             value = causes.value(placeholder, run.caused_by) if run.task_id else placeholder
+        elif key.startswith(last_values.PREFIX):
+            value = _last_value(placeholder, run, last)
         else:
             value = _value_of_run(run, key, format_text)
         if encoding:
@@ -158,7 +178,7 @@ def _fill(
         if name != "url" or encoding == "url:":
             return value
         # keep the slashes of a date format, because the author of the URL wrote them to separate parts of its path
-        is_date = format_text and not key.startswith(causes.PREFIX)
+        is_date = format_text and ".result" not in key
         return quote(value, safe="/*" if is_date else "*")
 
     if name == "argv":
@@ -170,10 +190,27 @@ def _fill(
 
 
 def _value_of_run(run: CurrentRun, key: str, format_text: str) -> str:
+    return _time_of(run, key, format_text) if "_for" in key else run_values(run)[key]
+
+
+def _last_value(placeholder: str, run: CurrentRun, last: LastValues | None) -> str:
+    if last is None:  # a check of its format, or a page: the value that a past run has seen is not stored
+        _last_value(placeholder, run, LastValues(None, run.planned_for))
+        return placeholder
+    last.require_work(run)
+    key, _, format_text = placeholder.removeprefix(last_values.PREFIX).partition(":")
+    if key.startswith("result"):
+        return last.result_text(placeholder, run.task_name)
+    last.require_window(run)
+    return _time_of(last, key, format_text)
+
+
+def _time_of(source: CurrentRun | LastValues, key: str, format_text: str) -> str:
     if shift := shifts.SHIFTED.fullmatch(key):
-        time = shifts.apply(getattr(run, shift["name"]), int(shift["count"]), shift["unit"])
-        return _format_slot(time, format_text) if format_text else _format_time(time)
-    return _format_slot(getattr(run, key), format_text) if format_text else run_values(run)[key]
+        time = shifts.apply(getattr(source, shift["name"]), int(shift["count"]), shift["unit"])
+    else:
+        time = getattr(source, key)
+    return _format_slot(time, format_text) if format_text else _format_time(time)
 
 
 def _replace_all(value: Any, replace: Callable[[re.Match[str]], str]) -> Any:

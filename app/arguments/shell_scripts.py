@@ -20,13 +20,14 @@ def contains_name(argv: object) -> bool:
 
 
 def check_causes(argv: object) -> None:
-    """Raise ValueError if the run of a predecessor would choose the program, or add code to a script."""
+    """Raise ValueError if the result of another run would choose the program, or add code to a script."""
     program = map(str, argv[:1] if isinstance(argv, list) else ())
-    if any(re.search(r"\{\{(url:|json:)?caused_by\.", code) for code in (*program, *scripts(argv))):
-        raise ValueError(
-            "A value of caused_by would be executed here. Put the placeholder into a variable of env, and write"
-            ' "$VARIABLE" in the script.'
-        )
+    for code in (*program, *scripts(argv)):
+        if found := re.search(r"\{\{(?:url:|json:)?(caused_by(?=\.)|last_success\.result)", code):
+            raise ValueError(
+                f"A value of {found[1]} would be executed here. Put the placeholder into a variable of env, and write"
+                ' "$VARIABLE" in the script.'
+            )
 
 
 def scripts(argv: object) -> Iterator[str]:

@@ -13,6 +13,8 @@ Errors = Iterator[tuple[str, str]]
 
 MAX_TIMEOUT = 86_400
 
+EXIT_CODES = range(256)
+
 RESERVED_HEADERS = re.compile(r"idempotency-key|webhook-(id|timestamp|signature)", re.IGNORECASE)
 """Headers that identify and sign the run. A task cannot set them."""
 
@@ -125,6 +127,22 @@ def program_errors(arguments: Arguments) -> Errors:
     keep_daemons = arguments.get("keep_daemons", False)
     if not isinstance(keep_daemons, bool) or (keep_daemons and arguments.get("call")):
         yield "keep_daemons", "keep_daemons must be true or false, and false with call."
+    yield from _exit_code_errors(arguments)
+
+
+def _exit_code_errors(arguments: Arguments) -> Errors:
+    given = {name: arguments[name] for name in ("expect", "skip_on") if arguments.get(name) is not None}
+    for name, codes in given.items():
+        if not isinstance(codes, list) or not all(type(code) is int and code in EXIT_CODES for code in codes):
+            yield name, f"{name} must be an array of exit codes from 0 to 255, such as [0, 24]."
+            return
+        if codes and arguments.get("call"):
+            yield name, f"A call has no {name}. Let its function return, or raise punctual.Skip."
+            return
+    if given.get("expect") == []:
+        yield "expect", "expect needs at least one exit code. Leave it out for [0]."
+    elif shared := set(given.get("expect", [0])) & set(given.get("skip_on", ())):
+        yield "skip_on", f"The exit code {min(shared)} cannot be both a success and a skip. Remove it from one list."
 
 
 def _call_problem(call: object) -> str | None:

@@ -13,6 +13,11 @@ from psycopg.types.json import Jsonb
 
 SHIFTS = r"(?:scheduled|planned)_for[+-][0-9]{1,3}(?:min|h|d|w|mo|y|(?:minute|hour|day|week|month|year)s?)(?::[^{}]+)?"
 
+LAST_SUCCESS = (
+    r"last_success\.(?:result(?:\.[^{}]+|:excerpt)?"
+    r"|planned_for(?:[+-][0-9]{1,3}(?:min|h|d|w|mo|y|(?:minute|hour|day|week|month|year)s?))?(?::[^{}]+)?)"
+)
+
 UNDERSCORE = "{{scheduled_for:_}}"
 """A placeholder that every release replaces by `_`. The text around it is no placeholder, because they do not nest."""
 
@@ -20,6 +25,7 @@ NEW_NAMES = {
     "0113": r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+)?)",
     "0122": r"planned_for(?::[^{}]+)?",
     "0130": SHIFTS,
+    "0156": LAST_SUCCESS,
 }
 """The placeholders that were texts before a revision."""
 
@@ -42,8 +48,8 @@ def escape(value: Any, names: str) -> Any:
         return {key: escape(inner, names) for key, inner in value.items()}
     if isinstance(value, list):
         return [escape(inner, names) for inner in value]
-    if isinstance(value, str) and names == SHIFTS:
-        # revision 0130 is released with this form, which even a release without shifts sends as the original text
+    if isinstance(value, str) and names in {SHIFTS, LAST_SUCCESS}:
+        # even a release without these placeholders sends this form as the original text
         return re.sub(_pattern(names), lambda text: text[0].replace("_", UNDERSCORE, 1), value)
     if isinstance(value, str):
         return re.sub(_pattern(names), r"{{literal:\1}}", value)

@@ -25,7 +25,7 @@ from sqlalchemy import (
 from sqlalchemy.types import TypeEngine
 
 from app import db, errors
-from app.enums import RunState, Trigger, Wait
+from app.enums import Reason, RunState, Trigger, Wait
 from app.messages import RunReference
 from app.models import Run
 
@@ -37,6 +37,28 @@ ATTEMPT_ARRAYS = "CAST(:wanted_id AS uuid[]), CAST(:wanted_slot AS timestamptz[]
 
 IS_MANUAL_RETRY = "(runs.respects_overlap IS NOT NULL)"
 """`Run.is_manual_retry`, for SQL text."""
+
+WAS_RESUMED = "(retried_at IS NOT NULL AND respects_overlap IS NULL)"
+"""As SQL text: Punctual has retried this wait, and no person since."""
+
+IS_DONE = "(CASE state WHEN 'skipped' THEN reason IS NOT DISTINCT FROM 'nothing_to_do' ELSE state = 'succeeded' END)"
+"""As SQL text: the run has succeeded, or had nothing to do. Both show that its task works."""
+
+HAS_OUTCOME = f"(state = 'failed' OR {IS_DONE})"
+"""As SQL text: the run has failed, or is done."""
+
+IS_LEFT_OUT = (Run.state == RunState.SKIPPED) & Run.reason.is_distinct_from(Reason.NOTHING_TO_DO)
+"""The run was skipped without an execution."""
+
+MAX_DEPTH = 200
+"""Levels of nesting from which a result is truncated, because Python could not read it."""
+
+READABLE_RESULT = f"""
+    CASE WHEN jsonb_path_exists(cause.result, 'strict $.**{{{MAX_DEPTH}}}') THEN jsonb_build_object(
+        'truncated', true, 'size', length(CAST(cause.result AS text)), 'start', left(CAST(cause.result AS text), 1000)
+    ) ELSE cause.result END
+"""
+"""As SQL text: the result of a row with the alias `cause`, for another run."""
 
 IS_HELD_BY_APP = func.coalesce(Run.app_holds_until >= func.statement_timestamp(), false())
 """For a queued run: a worker of a connected app has its message, so no copy is needed."""

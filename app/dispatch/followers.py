@@ -28,10 +28,6 @@ from app.schedules import policies
 BATCH = 200
 """Due slots that one transaction handles. Each may carry a result of 64 KiB."""
 
-MAX_DEPTH = 200
-"""Levels of nesting from which a result is truncated. An unreadable result would block all followers."""
-
-
 OVERLAP_NOTE = (
     "An outcome of its upstream task was left out, because the previous run had not ended."
     " Retry the skipped run, and choose the catch-up policy `all` to let outcomes wait."
@@ -229,14 +225,10 @@ def _complete(tasks: Mapping[UUID, Task], due: Sequence[Any]) -> None:
 _OLDEST = select(DueFollower.task_id, DueFollower.slot).order_by(DueFollower.due_at).limit(BATCH)
 _LOCK = select(Task).with_for_update(skip_locked=True)
 
-_READABLE_RESULT = f"""
-    CASE WHEN jsonb_path_exists(cause.result, 'strict $.**{{{MAX_DEPTH}}}') THEN jsonb_build_object(
-        'truncated', true, 'size', length(CAST(cause.result AS text)), 'start', left(CAST(cause.result AS text), 1000)
-    ) ELSE cause.result END
-"""
-
 HANDOVER = f"""
-    jsonb_build_object('task_name', run_name, 'state', run_state, 'result', {_READABLE_RESULT}, 'error', error)
+    jsonb_build_object(
+        'task_name', run_name, 'state', run_state, 'result', {run_conditions.READABLE_RESULT}, 'error', error
+    )
 """
 """The `handover` of the run for a row of `due_followers`, which must have the alias `cause`."""
 
@@ -266,7 +258,7 @@ _SAVE_PAST_CAUSES = text(f"""
     UPDATE public.runs
     SET caused_by = cause.id, due_at = cause.finished_at, planned_for = cause.planned_for,
         handover = jsonb_build_object(
-            'task_name', cause.task_name, 'state', cause.state, 'result', {_READABLE_RESULT},
+            'task_name', cause.task_name, 'state', cause.state, 'result', {run_conditions.READABLE_RESULT},
             'error', cause.error - 'traceback'
         )
     FROM runs AS cause

@@ -13,6 +13,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db, errors, schedules
+from app.db import run_conditions
 from app.dispatch import planning, positions
 from app.enums import Catchup, Overlap
 from app.models import TaskLike
@@ -100,9 +101,9 @@ def _round_up(time: datetime) -> datetime:
 
 _LAST_ENDS = text(f"""
     SELECT id, (
-        SELECT max(finished_at) FILTER (WHERE state <> 'skipped')
+        SELECT max(finished_at) FILTER (WHERE state <> 'skipped' OR {run_conditions.IS_DONE})
         FROM (
-            SELECT finished_at, state FROM runs WHERE task_id = wanted.id
+            SELECT finished_at, state, reason FROM runs WHERE task_id = wanted.id
             ORDER BY scheduled_for DESC LIMIT {RECENT_RUNS}
         ) AS recent
     ) AS ended_at

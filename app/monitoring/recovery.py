@@ -10,6 +10,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
+from app.db import run_conditions
 from app.enums import WITHOUT_TASK
 from app.monitoring import machines, nodes, slow_runs
 from app.monitoring.incidents import CALL_FAILED_LAST, REOPEN_WITHIN
@@ -44,12 +45,12 @@ HAS_SUCCEEDED = f"""
         SELECT FROM runs
         WHERE task_id = incidents.task_id
             AND scheduled_for >= incidents.last_slot
-            AND state = 'succeeded'
+            AND {run_conditions.IS_DONE}
             AND finished_at > incidents.last_seen_at
             AND (NOT {CALL_FAILED_LAST} OR {_CALLS_HAVE_SUCCEEDED})
     )
 """
-"""The SQL condition that a run has succeeded since the last failure of an incident."""
+"""The SQL condition that a run has succeeded, or had nothing to do, since the last failure of an incident."""
 
 HAS_UNSTARTED_RUN = """
     (incidents.kind = 'late' AND EXISTS (
@@ -141,7 +142,7 @@ _ONLY_CALLS_FAIL = f"""
         SELECT FROM runs
         WHERE task_id = incidents.task_id
             AND scheduled_for >= least(incidents.last_slot, incidents.run_failed_at)
-            AND state = 'succeeded'
+            AND {run_conditions.IS_DONE}
             AND finished_at > incidents.run_failed_at
     )
 """
@@ -195,7 +196,7 @@ _FIND_RESOLUTIONS = text(f"""
                             AND missed = 0
                             AND reason IS DISTINCT FROM 'missed'
                             -- an outcome that a follower has left out shows no recovery
-                            AND (caused_by IS NULL OR state <> 'skipped')
+                            AND (caused_by IS NULL OR state <> 'skipped' OR reason = 'nothing_to_do')
                             -- a run with a deadline may still expire
                             AND (expires_at IS NULL OR started_at IS NOT NULL OR state IN ('succeeded', 'failed'))
                             AND reason IS DISTINCT FROM 'expired'

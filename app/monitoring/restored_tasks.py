@@ -7,6 +7,7 @@ from uuid import UUID
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
+from app.db import run_conditions
 from app.enums import IncidentKind
 from app.monitoring import causes, incidents, recovery
 
@@ -69,11 +70,11 @@ _REOPEN = text(f"""
 """)  # noqa: S608 - a constant
 
 # A deletion does not stop runs that have started, and their failures open no incident.
-_FAILED_WHILE_DELETED = text("""
+_FAILED_WHILE_DELETED = text(f"""
     WITH recent AS MATERIALIZED (
         SELECT id, scheduled_for, state, finished_at, error
         FROM runs
-        WHERE task_id = :task_id AND state IN ('succeeded', 'failed')
+        WHERE task_id = :task_id AND {run_conditions.HAS_OUTCOME}
         ORDER BY scheduled_for DESC
         LIMIT 100
     )
@@ -83,7 +84,7 @@ _FAILED_WHILE_DELETED = text("""
         AND finished_at > :deleted_at
         AND NOT EXISTS (
             SELECT FROM recent
-            WHERE state = 'succeeded' AND scheduled_for > failed.scheduled_for AND finished_at > failed.finished_at
+            WHERE state <> 'failed' AND scheduled_for > failed.scheduled_for AND finished_at > failed.finished_at
         )
     ORDER BY scheduled_for
-""")
+""")  # noqa: S608 - a constant

@@ -28,6 +28,7 @@ from app.queries.output import cause as cause
 from app.queries.output import output as output
 from app.queries.output import own_arguments as own_arguments
 from app.queries.pagination import Page as Page
+from app.queries.runs import Outcomes as Outcomes
 from app.queries.runs import RunDetail as RunDetail
 from app.queries.runs import count_runs as count_runs
 from app.queries.runs import history as history

@@ -1,13 +1,27 @@
 """Queries for runs and their attempts."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import ARRAY, ColumnElement, Select, Subquery, Uuid, any_, cast, exists, func, literal, select, true
+from sqlalchemy import (
+    ARRAY,
+    ColumnElement,
+    Select,
+    Subquery,
+    Uuid,
+    any_,
+    case,
+    cast,
+    exists,
+    func,
+    literal,
+    select,
+    true,
+)
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, shards
@@ -57,10 +71,19 @@ def run(session: Session, run_id: UUID) -> RunDetail:
 
 def runs(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
     """Return runs with the filters of `matching_runs`, newest slot first."""
-    if not _looks_up_tasks(session, filters):
-        return _page(session, limit=limit, after=after, **filters)
-    pages = shards.ask_each(session, partial(_page, limit=limit, after=after, **filters))
-    return pagination.merge(pages, NEWEST_SLOT, limit)
+    # not through the views of all shards, because PostgreSQL would then sort all runs of a shard for one page
+    read = partial(_page, limit=limit, after=after, **filters)
+    if task_id := filters.get("task_id"):
+        return shards.ask_by_task(session, [task_id], lambda shard, _: {task_id: read(shard)})[task_id]
+    pages = shards.ask_each(session, read)
+    return pagination.merge(_without_copies(pages), NEWEST_SLOT, limit)
+
+
+def _without_copies(pages: Sequence[Page[Run]]) -> list[Page[Run]]:
+    """Remove the second copy of each past run that a split has yet to delete. The one in its task's shard stays."""
+    found = [(shards.of_task(run.task_id) == shard, run) for shard, each in enumerate(pages) for run in each.items]
+    kept = {run.id: run for _, run in sorted(found, key=lambda pair: pair[0])}
+    return [Page(items=[run for run in each.items if kept[run.id] is run], next=each.next) for each in pages]
 
 
 def _looks_up_tasks(session: Session, filters: Mapping[str, Any]) -> bool:
@@ -240,6 +263,8 @@ class Outcomes(NamedTuple):
 
     states: list[str]
     last_slot: datetime | None
+    left_out: int
+    """The number of those that were skipped without an execution."""
 
 
 def outcomes(session: Session, task_ids: Collection[UUID], count: int) -> dict[UUID, Outcomes]:
@@ -249,17 +274,21 @@ def outcomes(session: Session, task_ids: Collection[UUID], count: int) -> dict[U
 
 def _outcomes(session: Session, task_ids: list[UUID], count: int) -> dict[UUID, Outcomes]:
     tasks = db.parameter_table("tasks", id=Uuid())
-    last_runs = select(Run.state).where(Run.task_id == tasks.c.id).order_by(Run.scheduled_for.desc()).limit(count)
+    outcome = case((run_conditions.IS_LEFT_OUT, None), else_=Run.state)
+    last_runs = select(outcome).where(Run.task_id == tasks.c.id).order_by(Run.scheduled_for.desc()).limit(count)
     last_slot = last_runs.with_only_columns(Run.scheduled_for).limit(1)
     query = select(tasks.c.id, func.array(last_runs.scalar_subquery()), last_slot.scalar_subquery())
     rows: Any = db.execute(session, query, db.table_values("tasks", id=task_ids))
-    return {task_id: Outcomes(states[::-1], slot) for task_id, states, slot in rows}
+    return {
+        task_id: Outcomes([state or RunState.SKIPPED for state in reversed(states)], slot, states.count(None))
+        for task_id, states, slot in rows
+    }
 
 
 def last_runs(session: Session, task_ids: Collection[UUID]) -> dict[UUID, dict[str, Any]]:
     """Return the state and the slot of the newest run of each task that has one."""
     return {
         task_id: {"state": states[0], "scheduled_for": slot}
-        for task_id, (states, slot) in outcomes(session, task_ids, 1).items()
+        for task_id, (states, slot, _) in outcomes(session, task_ids, 1).items()
         if states
     }

@@ -104,7 +104,7 @@ _IS_CATCHING_UP = text(f"""
             SELECT coalesce(ahead.finished_at > newest.fired_at + {db.interval(MIN_WAIT)}, true)
             FROM runs AS ahead
             WHERE ahead.task_id = wanted.id AND ahead.scheduled_for < newest.scheduled_for
-                AND {_IS_IN_LINE} AND state NOT IN ('skipped', 'cancelled')
+                AND {_IS_IN_LINE} AND (state NOT IN ('skipped', 'cancelled') OR {run_conditions.IS_DONE})
             ORDER BY ahead.scheduled_for DESC
             LIMIT 1 OFFSET (SELECT count(*) FROM tasks WHERE tasks.id = wanted.id AND overlap = 'queue')
         )

@@ -7,7 +7,7 @@ from uuid import UUID
 from sqlalchemy import ColumnElement, case, literal_column, null, update
 from sqlalchemy.orm import Session
 
-from app.enums import CLAIMABLE, WAITING, RunState
+from app.enums import CLAIMABLE, WAITING, Reason, RunState
 from app.models import Run
 from app.monitoring import nodes
 from app.monitoring.statistics import rollups
@@ -25,9 +25,10 @@ SNAPSHOT = f"(SELECT to_jsonb(earlier) FROM (SELECT {_QUALIFIED}) AS earlier)"  
 _EARLIER_ROW = "jsonb_populate_record(CAST(NULL AS public.runs), before_retry)"
 
 # A retry increases the attempt's number once it is due. A skipped run is executed under its present number.
-_FIRST_ATTEMPT = Run.before_retry["attempt"].as_integer() + case(
-    (Run.before_retry["state"].astext == RunState.SKIPPED, 0), else_=1
+_WAS_LEFT_OUT = (Run.before_retry["state"].astext == RunState.SKIPPED) & (
+    Run.before_retry["reason"].astext.is_distinct_from(Reason.NOTHING_TO_DO)
 )
+_FIRST_ATTEMPT = Run.before_retry["attempt"].as_integer() + case((_WAS_LEFT_OUT, 0), else_=1)
 _IS_UNSTARTED = Run.state.in_(WAITING) & (
     Run.attempt + case((Run.state == RunState.RETRYING, 1), else_=0) == _FIRST_ATTEMPT
 )

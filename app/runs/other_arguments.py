@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, exists, func, select, text
 from sqlalchemy.orm import Bundle, Session, aliased
 
 from app.access import audit_log
-from app.enums import IN_USE, OPEN, RunState
+from app.enums import IN_USE, OPEN, Reason, RunState
 from app.json_values import is_equal
 from app.models import IS_REPEAT, Run, Task
 
@@ -50,12 +50,12 @@ def find_repeat(session: Session, run: Run) -> Any:
 
 
 def is_repeated() -> ColumnElement[bool]:
-    """Return the condition that a later repeat of a run has succeeded, or still may. Use it within one shard."""
+    """Return the condition that a later repeat of a run is done, or still open. Use it within one shard."""
     repeat = aliased(Run)
     return (
         exists()
         .where(repeat.task_id == Run.task_id, repeat.scheduled_for > Run.scheduled_for, text(IS_REPEAT))
         .where(repeat.planned_for == func.coalesce(Run.planned_for, Run.scheduled_for))
-        .where(repeat.state.in_(sorted({RunState.SUCCEEDED, *OPEN})))
+        .where(repeat.state.in_(sorted({RunState.SUCCEEDED, *OPEN})) | (repeat.reason == Reason.NOTHING_TO_DO))
         .correlate(Run)
     )

@@ -4,6 +4,7 @@ from sqlalchemy import select, text
 from sqlalchemy.orm import Session
 
 from app import db
+from app.db import run_conditions
 from app.enums import IncidentKind, TaskState
 from app.messages import RunReference
 from app.models import Task
@@ -34,7 +35,7 @@ def pause_if_failing(session: Session, *failed: RunReference) -> None:
 
 
 # OFFSET makes PostgreSQL look up each task by its id, instead of reading all active ones.
-_FIND_FAILING = text("""
+_FIND_FAILING = text(f"""
     SELECT wanted.id, statement_timestamp() AS now
     FROM unnest(CAST(:ids AS uuid[])) AS wanted (id),
     LATERAL (SELECT state, updated_at, pause_after_failures AS needed FROM tasks WHERE id = wanted.id OFFSET 0) AS task
@@ -42,8 +43,8 @@ _FIND_FAILING = text("""
         SELECT count(*) FILTER (WHERE newest.state = 'failed')
         FROM (
             SELECT runs.state FROM runs
-            WHERE task_id = wanted.id AND runs.state IN ('succeeded', 'failed') AND finished_at > task.updated_at
+            WHERE task_id = wanted.id AND {run_conditions.HAS_OUTCOME} AND finished_at > task.updated_at
             ORDER BY scheduled_for DESC LIMIT coalesce(needed, 0)
         ) AS newest
     )
-""")
+""")  # noqa: S608 - a constant

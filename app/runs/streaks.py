@@ -7,6 +7,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
+from app.db import run_conditions
 from app.enums import IncidentKind
 from app.monitoring import incidents
 from app.monitoring.incidents import Problem
@@ -33,12 +34,12 @@ def _values(problems: Sequence[Problem]) -> dict[str, Any]:
     )
 
 
-_STREAKS = """
+_STREAKS = f"""
     WITH streaks AS MATERIALIZED (
         SELECT problems.*, needed, (
             SELECT count(*) FILTER (WHERE state = 'failed') >= needed
             FROM (
-                SELECT state FROM runs WHERE task_id = problems.task_id AND state IN ('succeeded', 'failed')
+                SELECT state FROM runs WHERE task_id = problems.task_id AND {run_conditions.HAS_OUTCOME}
                 ORDER BY scheduled_for DESC LIMIT needed
             ) AS newest
         ) AS is_reached
@@ -48,7 +49,7 @@ _STREAKS = """
         ) AS setting
         WHERE needed IS NOT NULL
     )
-"""
+"""  # noqa: S608 - a constant
 
 _TOO_SHORT = text(f"{_STREAKS} SELECT task_id FROM streaks WHERE needed > 1 AND NOT is_reached")  # noqa: S608 - a constant
 

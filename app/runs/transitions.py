@@ -372,8 +372,7 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverSt
     statement = insert(Run).from_select(list(values), rows)
     if replaces_skipped:
         replaced = {name: statement.excluded[name] for name in (*_REPLACED, "skipped_by")}
-        is_skipped = Run.state == RunState.SKIPPED
-        statement = statement.on_conflict_do_update(constraint=_ONE_PER_SLOT, set_=replaced, where=is_skipped)
+        statement = statement.on_conflict_do_update(_ONE_PER_SLOT, set_=replaced, where=run_conditions.IS_LEFT_OUT)
     else:
         statement = statement.on_conflict_do_nothing(constraint=_ONE_PER_SLOT)
     return db.DriverStatement(statement.returning(Run.id))

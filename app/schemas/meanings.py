@@ -53,7 +53,7 @@ RUN_STATE = {
     "succeeded": "The target has returned before any timeout or cancellation.",
     "failed": "Its last attempt has failed. You can retry it manually.",
     "cancelled": "It was stopped, or removed from the queue, before it could end by itself.",
-    "skipped": "The run is recorded, but was not executed. You can retry or backfill it.",
+    "skipped": "The run was not executed, or had nothing to do. `reason` has the cause.",
 }
 
 REASON = {
@@ -70,6 +70,7 @@ REASON = {
     "paused": "Skipped: the task was paused at the scheduled time. One skipped run represents the whole "
     "pause. Cancelled: the app has rolled back to its own beat, which sends the call instead.",
     "expired": "Skipped: the run had not started by `expires_at`.",
+    "nothing_to_do": "Skipped: the target was executed, and found nothing to do. `result` has its message.",
 }
 
 WAIT = {

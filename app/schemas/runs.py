@@ -307,5 +307,6 @@ def outcome(run: models.Run) -> str:
     """Return the outcome in the terms of past attempts. A failure is named by its reason."""
     if run.finished_at is None:
         return str(RunState.RUNNING)
-    failure_reason = run.reason if run.state == RunState.FAILED and run.reason != Reason.ERROR else None
-    return str(failure_reason or run.state)
+    if run.had_nothing_to_do or (run.state == RunState.FAILED and run.reason not in {None, Reason.ERROR}):
+        return str(run.reason)
+    return str(run.state)

@@ -6,6 +6,7 @@ The predecessor's shard lists such tasks in `followed_tasks`. A trigger copies e
 
 from collections.abc import Collection, Mapping
 from datetime import timedelta
+from itertools import groupby
 from uuid import UUID
 
 from sqlalchemy import text
@@ -13,6 +14,7 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.db import shards
+from app.enums import RunState
 from app.shards import layout, sessions
 
 BATCH = 200
@@ -60,8 +62,14 @@ def deliver(shard: int) -> int:
     if not outcomes:
         return 0
     with sessions.transaction(shard) as session:
-        session.execute(_MAKE_DUE, [outcome._asdict() for outcome in outcomes])
-    delivered = db.table_values("done", id=(row.run_id for row in outcomes), state=(row.run_state for row in outcomes))
+        for is_skip, alike in groupby(outcomes, lambda outcome: outcome.run_state == RunState.SKIPPED):
+            session.execute(_NOTE_SKIP if is_skip else _MAKE_DUE, [outcome._asdict() for outcome in alike])
+    delivered = db.table_values(
+        "done",
+        id=(row.run_id for row in outcomes),
+        state=(row.run_state for row in outcomes),
+        task_id=(row.task_id for row in outcomes),
+    )
     with db.transaction() as session:
         db.execute(session, _DELETE, delivered | {"shard": shard})
     return len(outcomes)
@@ -128,8 +136,11 @@ _MAKE_DUE = text("""
     ON CONFLICT DO NOTHING
 """)
 
+_NOTE_SKIP = text("SELECT note_skip(:task_id, :slot, :run_id, :run_name, :run_trigger, :due_at, :planned_for)")
+
 _DELETE = text("""
     DELETE FROM outgoing_outcomes
-    USING unnest(CAST(:done_id AS uuid[]), CAST(:done_state AS text[])) AS done (id, state)
-    WHERE (shard, run_id, run_state) = (:shard, done.id, done.state)
+    USING unnest(CAST(:done_id AS uuid[]), CAST(:done_state AS text[]), CAST(:done_task_id AS uuid[]))
+        AS done (id, state, task)
+    WHERE (shard, run_id, run_state, task_id) = (:shard, done.id, done.state, done.task)
 """)

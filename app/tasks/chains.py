@@ -49,6 +49,7 @@ def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     """
     if problems := wait_checks.approve(session, tasks) or _link_followers(session, tasks):
         return problems
+    wait_checks.fit_timeouts(session, tasks)
     return _find_waiting_cycles(session, tasks)
 
 

@@ -13,8 +13,9 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import db, errors, schedules, shards
+from app.db import run_conditions
 from app.dispatch import from_end, planning
-from app.enums import IN_USE, RunState, Trigger
+from app.enums import IN_USE, Trigger
 from app.json_values import format_time
 from app.models import Calendar, Run, Task
 from app.runs import retention
@@ -161,7 +162,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
             errors={"since": [f"Older runs were deleted. Choose a time after {format_time(oldest_kept)}."]}
         )
     if task.predecessor_id:
-        executed = select(Run.scheduled_for).where(Run.task_id == task.id, Run.state != RunState.SKIPPED)
+        executed = select(Run.scheduled_for).where(Run.task_id == task.id, ~run_conditions.IS_LEFT_OUT)
         return sorted({*past_slots} - {*session.scalars(executed.where(Run.scheduled_for.between(since, until)))})
     # slots from `next_run_at` on are not missing: they are about to be fired
     missing = [slot for slot in past_slots if task.next_run_at is None or slot < task.next_run_at]
@@ -176,7 +177,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     chosen = {
         runs[slot].scheduled_for if slot in runs else slot
         for slot in missing
-        if slot not in runs or runs[slot].state == RunState.SKIPPED
+        if slot not in runs or runs[slot].is_left_out
     }
     return sorted(chosen)
 
@@ -214,10 +215,10 @@ def _find_moved_runs(session: Session, task: Task, planned: Mapping[datetime, da
     moved = {time: slot for slot, time in planned.items() if not time <= slot <= time + task.jitter}
     has_stayed = Run.planned_for.is_(None) & Run.scheduled_for.between(originals[0], originals[-1] + task.jitter)
     recorded = (
-        select(Run.scheduled_for, Run.planned_for, Run.state)
+        select(Run.scheduled_for, Run.planned_for, run_conditions.IS_LEFT_OUT.label("is_left_out"))
         .where(Run.task_id == task.id, Run.trigger != Trigger.MANUAL, Run.scheduled_for.between(since, until))
         .where(Run.planned_for.in_(originals) | has_stayed if moved else Run.planned_for.in_(originals))
-        .order_by(Run.state != RunState.SKIPPED)  # if a time has two runs, the executed one counts
+        .order_by(~run_conditions.IS_LEFT_OUT)  # if a time has two runs, the executed one counts
     )
     runs = {}
     for run in session.execute(recorded):
@@ -250,9 +251,9 @@ def _find_runs(
     since, until = slots[0] - schedules.MAX_JITTER, slots[-1] + schedules.MAX_JITTER
     nominal_slots = list(replace(timetable, jitter=timedelta(0)).between(since, until))
     recorded = (
-        select(Run.scheduled_for, Run.state)
+        select(Run.scheduled_for, run_conditions.IS_LEFT_OUT.label("is_left_out"))
         .where(Run.task_id == task.id, Run.trigger != Trigger.MANUAL, Run.scheduled_for.between(since, until))
-        .order_by(Run.state != RunState.SKIPPED)  # if a slot has two runs, the executed one counts
+        .order_by(~run_conditions.IS_LEFT_OUT)  # if a slot has two runs, the executed one counts
     )
     runs = {}
     for run in session.execute(recorded):

@@ -186,7 +186,8 @@ def start_at_zero() -> None:
     for counter, *labels in (
         (RUNS, [RunState.SUCCEEDED], [""]),
         (RUNS, [RunState.RETRYING, RunState.FAILED], failures),
-        (RUNS, [RunState.CANCELLED, RunState.SKIPPED], set(Reason) - failures),
+        (RUNS, [RunState.CANCELLED, RunState.SKIPPED], set(Reason) - failures - {Reason.NOTHING_TO_DO}),
+        (RUNS, [RunState.SKIPPED], [Reason.NOTHING_TO_DO]),
         (RUNS_FIRED, Trigger),
         (MESSAGES, ["confirmed", "refused", "returned", "none"]),
         (LEASES, ["acquired", "released", "lost"]),

@@ -3,22 +3,29 @@
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import cached_property, partial
 from typing import Any, NamedTuple, Self
 from uuid import UUID
 
+import marshmallow as ma
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db, json_values
 from app.access.actors import Actor
 from app.enums import TaskState
-from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
+from app.messages import MAX_TIMEOUT, SYSTEM_PREFIX, UPSTREAM_WAIT
+from app.schemas.fields import Seconds
 from punctual import chain_order, schedule_types
 
 MAX_TASKS = 100
 
 INVALID = f'{UPSTREAM_WAIT} needs a list of 1 to {MAX_TASKS} task names or IDs, such as {{"tasks": ["import"]}}.'
+
+INVALID_AHEAD = "The time to look ahead must be a duration from 0 to a day, such as 9h."
+
+_AHEAD = Seconds(0, MAX_TIMEOUT.total_seconds(), allow_none=True)
 
 Ask = Callable[[Callable[[Session], Sequence[Any]]], Iterable[Sequence[Any]]]
 """Returns the rows of a query in each shard."""
@@ -94,6 +101,18 @@ def keys_of(kwargs: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys(keys))
 
 
+def ahead_of(kwargs: Mapping[str, Any]) -> timedelta | None:
+    """Return how long after a wait its tasks may be due, or None if its arguments have no valid duration."""
+    try:
+        return _AHEAD.deserialize(kwargs.get("ahead"))
+    except ma.ValidationError:
+        return None
+
+
+def has_invalid_ahead(kwargs: Mapping[str, Any]) -> bool:
+    return kwargs.get("ahead") is not None and ahead_of(kwargs) is None
+
+
 def unknown(key: str) -> str:
     return f"There is no task {key[:200]!r} to wait for."
 
@@ -153,7 +172,7 @@ _TASKS = text(f"""
     )
     SELECT task.* FROM chained, LATERAL (
         SELECT id, name, state, queue, labels, target, created_at, updated_at, predecessor_id, wait_scope,
-            schedule, jitter, starts_at, ends_at, next_run_at, last_run_at,
+            schedule, jitter, starts_at, ends_at, next_run_at, last_run_at, catchup_policy, expires,
             (SELECT working_days FROM calendars WHERE name = calendar_name) AS calendar_days,
             CASE WHEN target = '{UPSTREAM_WAIT}' AND wait_scope IS NOT NULL THEN kwargs ELSE '{{}}' END AS wait_kwargs
         FROM public.tasks WHERE id = chained.id OFFSET 0

@@ -17,7 +17,7 @@ from app.enums import IN_USE, TaskState
 from app.runs import retention
 from app.schedules import timezones
 from app.schedules.calendars import working_days
-from app.upstream import periods, reading
+from app.upstream import reading, times
 
 MAX_ENTRIES = 500
 """The latest entries of a task in the audit log that are searched for its changes."""
@@ -66,29 +66,32 @@ def read_histories(ask: reading.AskShard, tasks: Collection[Any]) -> dict[UUID, 
 def find(ask: reading.AskShard, history: History, now: datetime, until: datetime, count: int) -> list[Column]:
     """Return the last periods of a first task that began by `until`, and the next one if it is known."""
     task = history.task
-    question = (task.id, until + task.jitter, MAX_RUNS if periods.has_series(task) else 2 * count)
-    runs = [run for run in reading.read_each(ask, _RUNS, [question])[question] if not periods.is_repeat(run)]
-    manual = {periods.time_of(run, None) for run in runs if periods.is_manual(run.scheduled_for)}
-    starts = {periods.time_of(run, None) for run in runs} - manual
+    question = (task.id, until + task.jitter, MAX_RUNS if times.has_series(task) else 2 * count)
+    runs = [run for run in reading.read_each(ask, _RUNS, [question])[question] if not times.is_repeat(run)]
+    manual = {times.time_of(run, None) for run in runs if times.is_manual(run.scheduled_for)}
+    starts = {times.time_of(run, None) for run in runs} - manual
     following = [task.next_run_at] if task.next_run_at and task.next_run_at > until else []
-    if periods.has_series(task):
-        with suppress(*periods.SCHEDULE_ERRORS):
+    if times.has_series(task):
+        with suppress(*times.SCHEDULE_ERRORS):
             slots, following = _slots(history, now, until, count)
             # a run that a calendar has moved keeps its jitter
             starts |= {slot for slot in slots if not any(slot <= start <= slot + task.jitter for start in starts)}
     # a manual run belongs to the period in which it was started, if there is one
-    first = min(starts, default=timezones.MAX_TIME) if periods.has_series(task) else timezones.MAX_TIME
+    first = min(starts, default=timezones.MAX_TIME) if times.has_series(task) else timezones.MAX_TIME
     starts |= {start for start in manual if start < first}
     past = sorted(start for start in starts if start <= until)[-count:]
-    times = [*past, *following]
-    times.append(_end_of(task, times[-1]) if times else timezones.MAX_TIME)
-    return [Column(*pair) for pair in pairwise(times)][: len(past) + len(following[:1])]
+    found = []
+    for start, end in pairwise([*past, *following, timezones.MAX_TIME]):
+        # the next column may begin several periods later, as after a backfill
+        is_on_schedule = start >= (history.moved_at or start) or end == timezones.MAX_TIME
+        found.append(Column(start, min(end, _end_of(task, start)) if is_on_schedule else end))
+    return found[: len(past) + len(following[:1])]
 
 
 def _end_of(task: Any, start: datetime) -> datetime:
-    """Return the end of the last period. It ends even if its task has ended, because later waits do not accept it."""
-    with suppress(*periods.SCHEDULE_ERRORS):
-        if periods.has_series(task):
+    """Return the end of a period. It ends even if its task has ended, because later waits do not accept it."""
+    with suppress(*times.SCHEDULE_ERRORS):
+        if times.has_series(task):
             return replace(timetable(task, start), ends_at=None).next_after(start) or timezones.MAX_TIME
     return timezones.MAX_TIME
 
@@ -113,14 +116,14 @@ def _slots(history: History, now: datetime, until: datetime, count: int) -> tupl
 
 def timetable(task: Any, now: datetime) -> schedules.Timetable:
     """Return the slots of a task within its bounds, without jitter."""
-    return replace(periods.timetable(task, now), jitter=timedelta(0), starts_at=task.starts_at, ends_at=task.ends_at)
+    return replace(times.timetable(task, now), jitter=timedelta(0), starts_at=task.starts_at, ends_at=task.ends_at)
 
 
 def slot_in(history: History, table: schedules.Timetable | None, column: Column) -> datetime | None:
     """Return the first slot that another chain has in a period, if that is known."""
     if table is None:
         return None
-    with suppress(*periods.SCHEDULE_ERRORS):
+    with suppress(*times.SCHEDULE_ERRORS):
         slot = table.next_after(max(column.start - MICROSECOND, history.scheduled_since))
         if slot and slot < column.end:
             return slot

@@ -141,7 +141,7 @@ def find_waits(session: Session) -> Sequence[Any]:
 _IS_IN_GROUP = f"state IN ('active', 'paused') AND NOT {SYSTEM_TARGET}"
 
 # It jumps to each queue in `ix_tasks_groups`. With only `state IN`, PostgreSQL would read all entries of a queue.
-_WAITS = f"""
+WAITS = f"""
     queues (name) AS (
         (SELECT queue FROM public.tasks WHERE {_IS_IN_GROUP} ORDER BY queue LIMIT 1)
         UNION ALL
@@ -150,18 +150,18 @@ _WAITS = f"""
     ),
     waits AS (
         SELECT wait.* FROM queues, unnest(ARRAY['active', 'paused']) AS in_use, LATERAL (
-            SELECT id, name, state, kwargs, wait_scope, notify FROM public.tasks
+            SELECT id, name, state, kwargs, wait_scope FROM public.tasks
             WHERE queue = queues.name AND state = in_use AND target = '{UPSTREAM_WAIT}'
                 AND {_IS_IN_GROUP} AND wait_scope IS NOT NULL
             OFFSET 0
         ) AS wait
     )
 """  # noqa: S608 - constants
-_ALL_WAITS = text(f"WITH RECURSIVE {_WAITS} SELECT * FROM waits")  # noqa: S608 - constants
+_ALL_WAITS = text(f"WITH RECURSIVE {WAITS} SELECT * FROM waits")  # noqa: S608 - constants
 
 # Each step looks a task up in one object, because a join would read all waits for each task of a chain.
 _LATER = text(f"""
-    WITH RECURSIVE {_WAITS},
+    WITH RECURSIVE {WAITS},
     by_key AS MATERIALIZED (
         SELECT jsonb_object_agg(key, named_by) AS waits FROM (
             SELECT lower(key) AS key, jsonb_object_agg(id, name) AS named_by

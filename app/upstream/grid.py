@@ -9,13 +9,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
 from sqlalchemy.orm import Session
 
 from app.enums import RunState
-from app.upstream import columns, periods, reading, results
+from app.upstream import awaited, columns, periods, reading, results, times, verdicts
 from app.upstream.columns import Column
 from app.upstream.graph import Graph
 from app.upstream.periods import Period
@@ -36,6 +37,12 @@ class Cell:
     run: Any = None
     accepted: list[results.Accepted] = field(default_factory=list)
     """The visible runs that a wait has accepted."""
+    is_spared: bool = False
+    """Whether it needs no run, because a task before it had nothing to do."""
+
+    @property
+    def is_done(self) -> bool:
+        return bool(self.run.is_done) if self.run else self.is_spared
 
     @property
     def state(self) -> str | None:
@@ -85,27 +92,32 @@ class Grid:
         self.columns = columns.find(self._ask, self._history(self.viewed), self.now, until, count)
         later = [task for task in self.graph.later(self.viewed) if task.id in self._tops]
         tops = {self._tops[task.id].id: self._tops[task.id] for task in (self.viewed, *later)}
-        slots = {top_id: self._slots(top) for top_id, top in tops.items()}
-        tasks = [task for task in self.rows if self._tops[task.id].id in tops]
-        questions = [(task.id, *column) for task in tasks for column in self.columns]
+        spans = {top_id: self._spans(top) for top_id, top in tops.items()}
+        slots = {top_id: self._slots(top, spans[top_id]) for top_id, top in tops.items()}
+        tasks = [(task, top_id) for task in self.rows if (top_id := self._tops[task.id].id) in tops]
+        questions = [(task.id, *span) for task, top_id in tasks for span in spans[top_id]]
         found = reading.read_each(self._ask, reading.ALL_RUNS_BETWEEN, questions)
         self.trials = {run.scheduled_for for runs in found.values() for run in runs if _is_trial(run)}
-        for task in tasks:
+        for task, top_id in tasks:
             # a repeat has been read with the period in which it was started
-            runs = {run.id: run for column in self.columns for run in found[task.id, *column]}
-            self.cells[task.id] = self._cells_of_chain(task, runs.values(), slots[self._tops[task.id].id])
+            runs = {run.id: run for span in spans[top_id] for run in found[task.id, *span]}
+            self.cells[task.id] = self._cells_of_chain(task, runs.values(), spans[top_id], slots[top_id])
 
-    def _cells_of_chain(self, task: Any, runs: Iterable[Any], slots: Sequence[datetime | None]) -> list[Cell]:
+    def _cells_of_chain(
+        self, task: Any, runs: Iterable[Any], spans: Sequence[Column], slots: Sequence[datetime | None]
+    ) -> list[Cell]:
         timed = [(self._time_of(task, run), run) for run in runs]
         cells = []
-        for index, (start, end) in enumerate(self.columns):
+        for index, (start, end) in enumerate(spans):
             since, slot = start, slots[index]
             before = self.cells[task.predecessor_id][index] if task.predecessor_id in self.cells else Cell()
-            if before.time and not (before.run and periods.is_manual(before.run.scheduled_for)):
+            if before.time and not (before.run and times.is_manual(before.run.scheduled_for)):
                 since = slot = before.time  # a period may have several slots, and its cells must show the same one
             # a trial repairs nothing, so it counts only if it has its own column
             chosen = [run for time, run in timed if since <= time < end and (time == start or not _is_trial(run))]
-            cells.append(self._cell(task, _choose(chosen), slot))
+            cell = self._cell(task, _choose(chosen), slot)
+            cell.is_spared = before.is_done and before.state != RunState.SUCCEEDED and verdicts.is_spared(task)
+            cells.append(cell)
         return cells
 
     def read_inputs(self) -> None:
@@ -135,22 +147,23 @@ class Grid:
         for task, wait in readers:
             self.cells[task.id] = [Cell(cell.time) for cell in self.cells[wait.id]]
             for index, cell in enumerate(self.cells[wait.id]):
-                with suppress(*periods.SCHEDULE_ERRORS):
+                with suppress(*times.SCHEDULE_ERRORS):
                     if cell.time:
                         wanted[task.id, index] = self._period(task, wait, index, cell.time)
-                for run in cell.accepted:
-                    if run.task_id == task.id:
-                        recorded[task.id, index] = (task.id, run.scheduled_for, run.scheduled_for + _RESULT_PRECISION)
-        counting = {}
-        with suppress(*periods.SCHEDULE_ERRORS):
+                for slot in (each.scheduled_for for each in cell.accepted if each.task_id == task.id):
+                    recorded[task.id, index] = (task.id, slot, slot + _RESULT_PRECISION)
+        found = {}
+        with suppress(*times.SCHEDULE_ERRORS):
             # a later repair or edit must not rewrite the past
-            counting = reading.read_counting_runs(self._ask, [wanted[key] for key in wanted if key not in recorded])
+            found = verdicts.judge(self._ask, [wanted[key] for key in wanted if key not in recorded])
         accepted = reading.read_each(self._ask, reading.RUNS_BETWEEN, set(recorded.values()))
         for (task_id, index), period in wanted.items():
-            runs = counting.get(period, [])
+            verdict = found.get(period)
+            run = verdict.run if verdict and verdict.task.id == task_id else None
             if question := recorded.get((task_id, index)):
-                runs = [run for run in accepted[question] if run.scheduled_for < question[2]]
-            self.cells[task_id][index] = self._cell(self.graph.get(task_id), periods.decisive(runs), period.at)
+                run = periods.decisive([run for run in accepted[question] if run.scheduled_for < question[2]])
+            cell = self.cells[task_id][index] = self._cell(period.task, run, period.at)
+            cell.is_spared = verdict.is_ready if verdict else bool(question) and verdicts.is_spared(period.task)
 
     def _period(self, task: Any, wait: Any, index: int, at: datetime) -> Period:
         column, cells = self.columns[index], self.cells[wait.id]
@@ -158,11 +171,19 @@ class Grid:
         previous_end = previous_start
         if index and cells[index - 1].run:
             previous_end = cells[index - 1].run.finished_at or previous_end
-        first = self.graph.tasks.first_of(task)
-        period = Period(name=task.name, task_id=task.id, first=first, at=at, previous_end=previous_end)
-        if periods.has_series(first) and at < (self._history(task).moved_at or at):
+        period = Period(
+            tasks=self.graph.tasks,
+            task=task,
+            own=self.graph.tasks.first_of(wait),
+            ahead=awaited.ahead_of(wait.wait_kwargs),
+            wait_time=at,
+            previous_time=previous_start,
+            previous_end=previous_end,
+        )
+        first, at = period.first, period.at
+        if times.has_series(first) and at < (self._history(task).moved_at or at):
             period.earliest = min(previous_start, at - (period.end - at))
-        if not periods.has_slots(first):  # a later run belongs to the next wait
+        if not times.has_slots(first):  # a later run belongs to the next wait
             run = cells[index].run
             period.end = min(column.end, run.finished_at or column.end) if run else column.end
         return period
@@ -170,17 +191,29 @@ class Grid:
     def _history(self, task: Any) -> columns.History:
         return self.histories[self._tops[task.id].id]
 
-    def _slots(self, top: Any) -> list[datetime | None]:
+    def _spans(self, top: Any) -> list[Column]:
+        """Return the periods of a chain. They begin earlier if it has a wait that looks ahead to the viewed chain."""
+        first_of = self.graph.tasks.first_of
+        first = first_of(self.viewed)
+        for wait in (task for task in self.rows if self._tops[task.id].id == top.id):
+            if first_of(wait).id != first.id and any(first_of(task).id == first.id for task in self.graph.inputs(wait)):
+                shift = partial(times.wait_before, first, first_of(wait), awaited.ahead_of(wait.wait_kwargs))
+                with suppress(*times.SCHEDULE_ERRORS):
+                    shifted = {time: shift(time) for time in {*chain(*self.columns)}}
+                    return [Column(shifted[start], shifted[end]) for start, end in self.columns]
+        return self.columns
+
+    def _slots(self, top: Any, spans: Sequence[Column]) -> list[datetime | None]:
         """Return the time at which a chain is due in each period."""
         if top.id == self._tops[self.viewed.id].id:
             return [column.start for column in self.columns]
         table = None
-        with suppress(*periods.SCHEDULE_ERRORS):
-            table = columns.timetable(top, self.now) if periods.has_series(top) else None
-        return [columns.slot_in(self.histories[top.id], table, column) for column in self.columns]
+        with suppress(*times.SCHEDULE_ERRORS):
+            table = columns.timetable(top, self.now) if times.has_series(top) else None
+        return [columns.slot_in(self.histories[top.id], table, span) for span in spans]
 
     def _time_of(self, task: Any, run: Any) -> datetime:
-        return periods.time_of(run, self.graph.tasks.first_of(task) if periods.is_repeat(run) else None)
+        return times.time_of(run, self.graph.tasks.first_of(task) if times.is_repeat(run) else None)
 
     def _cell(self, task: Any, run: Any, time: datetime | None) -> Cell:
         if run is None:
@@ -192,15 +225,15 @@ class Grid:
 
 
 def _is_trial(run: Any) -> bool:
-    return bool(run.has_arguments) and not periods.is_repeat(run)
+    return bool(run.has_arguments) and not times.is_repeat(run)
 
 
 def _choose(runs: Sequence[Any]) -> Any | None:
     """Return the last scheduled run of a period. A manual run or a repeat replaces it unless it has succeeded."""
-    scheduled = [run for run in runs if not periods.is_manual(run.scheduled_for)]
+    scheduled = [run for run in runs if not times.is_manual(run.scheduled_for)]
     last = max(scheduled, key=lambda run: run.scheduled_for, default=None)
     if last is None:
         return periods.decisive(runs)
-    if last.state == RunState.SUCCEEDED:
+    if last.is_done:
         return last
     return periods.decisive([run for run in runs if run.scheduled_for >= last.scheduled_for])

@@ -7,77 +7,30 @@ The schedule proves that a run is the latest due one. The runs alone cannot, bec
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import cached_property
 from typing import Any
-from uuid import UUID
 
-from app import errors, schedules
-from app.dispatch import planning
-from app.enums import Reason, RunState, Trigger
+from app.enums import Catchup, Reason, RunState, Trigger
 from app.schedules import timezones
-from app.schedules.calendars import working_days
-from app.upstream import awaited
-from punctual import schedule_types
-
-SCHEDULE_ERRORS = (errors.Invalid, errors.TooSlow, ValueError, OverflowError)
-"""The errors of a stored schedule whose slots cannot be computed."""
-
-MIN_CALENDAR_MOVE = timedelta(hours=23)
-"""A calendar moves a slot by whole days, and a day may have 23 hours."""
+from app.upstream import awaited, times
 
 RECORDING_DELAY = timedelta(minutes=1)
 """A run may still cause an overlap for so long after its end, because its outcome is recorded later."""
 
 
-def is_manual(slot: datetime) -> bool:
-    """Return whether a slot is that of a manual run. Its downstream runs share it."""
-    return bool(slot.microsecond % 1000)
-
-
-def is_repeat(run: Any) -> bool:
-    """Return whether a run, or one before it in its chain, repeats a scheduled run with other arguments."""
-    return is_manual(run.scheduled_for) and not is_manual(run.planned_for or run.scheduled_for)
-
-
-def time_of(run: Any, first: Any | None) -> datetime:
-    """Return the time for which a run waits: its slot without jitter, but on the day to which a calendar moved it.
-
-    `first` is the first task of the wait's chain. Only a repeat needs it.
-    """
-    slot: datetime = run.scheduled_for
-    planned: datetime = run.planned_for or slot
-    if first and is_repeat(run) and (open_slots := timetable(first, planned).open_slots):
-        return open_slots.slot_of(planned) or planned
-    return planned if is_manual(slot) or timedelta(0) <= slot - planned < MIN_CALENDAR_MOVE else slot
-
-
-def has_slots(task: Any) -> bool:
-    return schedule_types.of(task.schedule).has_slots
-
-
-def has_series(task: Any) -> bool:
-    """Return whether the schedule of a task computes all its slots."""
-    return schedule_types.of(task.schedule).slots is schedule_types.Slots.SERIES
-
-
-def timetable(task: Any, at: datetime) -> schedules.Timetable:
-    """Return the slots of a task without its bounds, so that the last success of an ended task does not last."""
-    calendar = working_days.decode(task.calendar_days) if task.calendar_days else None
-    schedule = schedules.parse(task.schedule, now=at)
-    return schedules.Timetable(
-        task_id=task.id, schedule=schedule, jitter=task.jitter, calendar=calendar, limit=planning.MAX_TIME
-    )
-
-
 @dataclass(eq=False, kw_only=True)
 class Period:
-    """The part of an awaited task's schedule that a wait looks at."""
+    """The part of an awaited task's schedule that a wait looks at. Creating it may raise `times.SCHEDULE_ERRORS`."""
 
-    name: str
-    task_id: UUID
-    first: Any
-    """The first task of its chain."""
-    at: datetime
-    """See `time_of`."""
+    tasks: awaited.Tasks
+    task: Any
+    own: Any | None
+    """The first task of the wait's chain. None if the wait was deleted."""
+    ahead: timedelta | None
+    wait_time: datetime
+    """See `times.time_of`."""
+    previous_time: datetime
+    """The slot of the wait's previous run. It counts if the wait's schedule has no series."""
     previous_end: datetime
     """When the previous run of the wait ended. It begins the period of a task that has no further slots."""
     opened_at: datetime = timezones.MAX_TIME
@@ -86,28 +39,53 @@ class Period:
     """Whether one manual run has started both the wait and this task. Its slot is `at`, and earlier runs are old."""
     earliest: datetime | None = None
     """Set for a past period if the schedule has changed since. The last run after this time then counts."""
+    first: Any = field(init=False)
+    """The first task of the awaited chain."""
+    at: datetime = field(init=False)
+    """See `times.looks_at`."""
     due_by: datetime = field(init=False)
     """The latest slot that is due for the wait. It is after `at` if jitter delays it, or if it is the only slot."""
     end: datetime = field(init=False)
     """The next slot. A manual run after it belongs to the next period."""
+    all_after: datetime | None = field(init=False, default=None)
+    """Set if each slot has its own work: the `due_by` of the previous wait. All later runs count, not only the last."""
     next_slots: dict[datetime, datetime | None] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.due_by = self.at
+        self.first = self.tasks.first_of(self.task)
+        self.at = self.wait_time if self.shares_start else self._look_from(self.wait_time)
+        self.due_by, self.end = self._span(self.at)
+        if self.first.catchup_policy == Catchup.ALL and times.recurs(self.first) and not self.shares_start:
+            previous = self.own and times.previous_start(self.own, self.wait_time)
+            self.all_after, _ = self._span(self._look_from(previous or self.previous_time))
+
+    def _look_from(self, time: datetime) -> datetime:
+        return times.looks_at(self.first, self.own, time, self.ahead) if self.own else time
+
+    def _span(self, at: datetime) -> tuple[datetime, datetime]:
+        """Return `due_by` and `end`."""
         if self.gap:
-            self.end = self.at + self.gap
-            return
-        table = timetable(self.first, self.at)
-        slot = table.next_after(self.at)
-        if slot and (awaited.runs_once(self.first) or table.nominal(slot) <= self.at):
-            self.due_by, slot = slot, table.next_after(slot)
-        self.end = slot or timezones.MAX_TIME
+            return at, at + self.gap
+        table = times.timetable(self.first, at)
+        slot = table.next_after(at)
+        if slot and (awaited.runs_once(self.first) or table.nominal(slot) <= at):
+            return slot, table.next_after(slot) or timezones.MAX_TIME
+        return at, slot or timezones.MAX_TIME
 
     @property
     def gap(self) -> timedelta | None:
-        """The interval of a first task with `from_end`, whose timetable does not know its slots."""
-        schedule = self.first.schedule
-        return timedelta(seconds=schedule["every"]) if schedule_types.of(schedule).counts_from_end else None
+        return times.gap_from_end(self.first)
+
+    @property
+    def due_at(self) -> datetime:
+        """The time from which the wait's timeout counts. A one-time task may be due in a year, so it does not count."""
+        is_distant = self.due_by - self.at > (times.MAX_AHEAD if self.ahead is None else self.ahead)
+        return self.at if is_distant and awaited.runs_once(self.first) else self.due_by
+
+    @cached_property
+    def chain(self) -> list[Any]:
+        """The task and the tasks before it, nearest first."""
+        return list(self.tasks.chain_of(self.task))
 
     def includes(self, run: Any) -> bool:
         """Return whether no further slot was due for the wait after this run."""
@@ -117,7 +95,7 @@ class Period:
         if self.gap:
             return slot < self.end and _was_open(run, self.at - self.gap)
         if slot not in self.next_slots:
-            self.next_slots[slot] = timetable(self.first, self.at).next_after(slot)
+            self.next_slots[slot] = times.timetable(self.first, self.at).next_after(slot)
         if following := self.next_slots[slot]:
             return following > self.due_by and slot < self.end
         return slot >= self.previous_end or self.at <= slot < self.opened_at or awaited.runs_once(self.first)
@@ -168,5 +146,5 @@ def _with_repeats(chosen: Sequence[Any], runs: Sequence[Any]) -> list[Any]:
 
 
 def decisive(runs: Sequence[Any]) -> Any | None:
-    """Return the latest success among the runs that count, or else the latest run."""
-    return max(runs, key=lambda run: (run.state == RunState.SUCCEEDED, run.scheduled_for), default=None)
+    """Return the latest success among the runs that count, or else the latest with nothing to do, or the latest."""
+    return max(runs, key=lambda run: (run.state == RunState.SUCCEEDED, run.is_done, run.scheduled_for), default=None)

@@ -11,10 +11,10 @@ from sqlalchemy import TextClause, text
 from sqlalchemy.orm import Session
 
 from app import db, shards
+from app.db import run_conditions
 from app.messages import UPSTREAM_WAIT
 from app.models import IS_REPEAT
 from app.shards import availability, sessions
-from app.upstream.periods import Period
 
 MAX_REPAIRS = 10
 """The latest manual runs of a period that are read."""
@@ -38,24 +38,6 @@ def ask_shard(session: Session, shard: int, query: Query) -> Sequence[Any]:
 
 def ask_each(session: Session, query: Query) -> list[Sequence[Any]]:
     return [ask_shard(session, shard, query) for shard in (shards.current(), *shards.others())]
-
-
-def read_counting_runs(ask: AskShard, wanted: Collection[Period]) -> dict[Period, list[Any]]:
-    """Return the runs that count for each period, unless a shard that it needs is left out."""
-    spans = {period: (period.first.id, period.due_by, period.end) for period in wanted}
-    nearest = read_each(ask, _NEAREST_RUNS, set(spans.values()))
-    chosen = {period: period.choose(nearest[span]) for period, span in spans.items() if span in nearest}
-    spans = {}
-    for period, runs in chosen.items():
-        if period.task_id != period.first.id or period.shares_start:
-            slots = [period.at, period.end, *(run.scheduled_for for run in runs)]
-            spans[period] = period.task_id, min(slots), max(slots)
-    downstream = read_each(ask, RUNS_BETWEEN, set(spans.values()))
-    for period, span in spans.items():
-        first_runs = chosen.pop(period)
-        if span in downstream:
-            chosen[period] = period.choose_downstream(first_runs, downstream[span])
-    return chosen
 
 
 def read_each(ask: AskShard, statement: TextClause, questions: Collection[Question]) -> dict[Question, list[Any]]:
@@ -82,17 +64,19 @@ def _execute(statement: TextClause, questions: Sequence[Any], session: Session) 
 WANTED = "unnest(CAST(:ids AS uuid[]), CAST(:times AS timestamptz[]), CAST(:others AS {}[])) WITH ORDINALITY AS wanted"
 """The questions of `read_each` as a table. Its format takes the type of their last value."""
 
-_COLUMNS = f"""
-    id, scheduled_for, planned_for, finished_at, state, reason, trigger, missed, kwargs IS NOT NULL AS has_arguments,
+COLUMNS = f"""
+    id, scheduled_for, planned_for, due_at, finished_at, state, reason, trigger, missed, attempt,
+    kwargs IS NOT NULL AS has_arguments, {run_conditions.IS_DONE} AS is_done,
+    {run_conditions.WAS_RESUMED} AS was_resumed,
     CASE WHEN target = '{UPSTREAM_WAIT}' THEN result END AS wait_result
 """
-_ALL_OF_TASK = f"SELECT {_COLUMNS} FROM runs WHERE task_id = task"  # noqa: S608 - constants
+_ALL_OF_TASK = f"SELECT {COLUMNS} FROM runs WHERE task_id = task"  # noqa: S608 - constants
 _OF_TASK = f"{_ALL_OF_TASK} AND kwargs IS NULL"
 _DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
 _REPEATS = f"{_ALL_OF_TASK} AND {IS_REPEAT} AND scheduled_for > {{since}}"
 
 # The latest due run, the run that it may have overlapped, the next run, and the manual runs and repeats since then.
-_NEAREST_RUNS = text(f"""
+NEAREST_RUNS = text(f"""
     SELECT position, run.* FROM {WANTED.format("timestamptz")} (task, due_by, until, position), LATERAL (
         WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1),
         overlapped AS (
@@ -128,3 +112,37 @@ _BETWEEN = f"""
 # A run with its own arguments counts only if it has started the wait, or repeats a run that counts.
 RUNS_BETWEEN = text(_BETWEEN.format(condition="kwargs IS NULL OR scheduled_for = since"))
 ALL_RUNS_BETWEEN = text(_BETWEEN.format(condition="true"))
+
+# A finished run is on its way to its downstream task until that has a run. One statement sees it in exactly one place.
+# `repaired_at` is the slot of a repeat that has done its work.
+_UNFINISHED = f"""
+    SELECT position, run.*,
+        EXISTS (SELECT FROM due_followers WHERE task_id = task AND slot > since AND slot <= until) AS is_arriving,
+        EXISTS (
+            SELECT FROM outgoing_outcomes
+            WHERE task_id = task AND slot > since AND slot <= until AND run_state = 'succeeded'
+        ) AS is_leaving
+    FROM {WANTED.format("timestamptz")} (task, since, until, position)
+    LEFT JOIN LATERAL (
+        SELECT *, (
+            SELECT max(scheduled_for) FROM runs
+            WHERE task_id = task AND {IS_REPEAT} AND scheduled_for > found.scheduled_for
+                AND planned_for = coalesce(found.planned_for, found.scheduled_for) AND {run_conditions.IS_DONE}
+        ) AS repaired_at
+        FROM ({_OF_TASK} AND scheduled_for > since AND scheduled_for <= until {{choice}}) AS found
+        WHERE NOT is_done
+    ) AS run ON true
+    ORDER BY scheduled_for
+"""  # noqa: S608 - constants
+
+UNFINISHED_LAST_RUN = text(_UNFINISHED.format(choice="ORDER BY scheduled_for DESC LIMIT 1"))
+
+# Of the manual slots, only one counts that is asked for. OFFSET keeps the lookup by task.
+UNFINISHED_RUNS = text(
+    _UNFINISHED.format(
+        choice="""
+            AND state NOT IN ('succeeded', 'skipped')
+            AND (scheduled_for = date_trunc('milliseconds', scheduled_for) OR until - since = '1 microsecond') OFFSET 0
+        """
+    )
+)

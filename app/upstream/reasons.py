@@ -35,7 +35,9 @@ def explain(grid: Grid, index: int) -> dict[UUID, Reason]:
     for task in grid.rows:  # each comes after the tasks that it needs
         cell = grid.cell(task, index)
         reason = Reason() if cell.run else _of_gap(grid, task, cell.time, index, found)
-        if task.wait_kwargs and cell.state == RunState.FAILED:
+        if cell.is_spared and not cell.run:
+            reason = Reason(Gap.NOT_DUE, "nothing to do")
+        elif task.wait_kwargs and cell.state == RunState.FAILED:
             reason = Reason(text=_of_inputs(grid, task, index, found) or f"{task.name} timed out")
         elif task.wait_kwargs and reason == Reason(Gap.PLANNED):
             missing = {task_id: each for task_id, each in found.items() if each.gap == Gap.MISSING}
@@ -79,7 +81,8 @@ def _of_gap(grid: Grid, task: Any, time: datetime | None, index: int, found: dic
 
 def _of_upstream(task: Any, upstream: Any, before: Cell, its_reason: Reason) -> Reason | None:
     """Return the reason if the upstream task has not started a task, and will not."""
-    if before.state in {*OPEN, *schedules.OUTCOMES[task.schedule["on"]]}:
+    follows_skip = before.is_done and task.wait_kwargs and task.schedule["on"] != RunState.FAILED
+    if follows_skip or before.state in {*OPEN, *schedules.OUTCOMES[task.schedule["on"]]}:
         return None
     if before.run is None and its_reason.gap != Gap.MISSING:
         return its_reason
@@ -89,8 +92,8 @@ def _of_upstream(task: Any, upstream: Any, before: Cell, its_reason: Reason) -> 
 
 
 def _blame(task: Any, cell: Cell, reason: Reason) -> str:
-    """Return why a task has not succeeded, or an empty string if it has."""
-    if cell.state == RunState.SUCCEEDED:
+    """Return why a task is not up to date, or an empty string if it is."""
+    if cell.is_done:
         return ""
     if reason.text and reason.gap != Gap.NOT_DUE:
         return reason.text

@@ -1,7 +1,4 @@
-"""Finds the waits that timed out before an awaited task was repaired.
-
-Only a person retries them, because a late report or a late "backup by 6:00" may be wrong.
-"""
+"""Finds the waits that timed out before an awaited task was repaired, and that `resuming` leaves to a person."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator
@@ -14,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app.enums import IN_USE, OPEN, RunState
 from app.upstream import graph as graphs
-from app.upstream import periods
+from app.upstream import resuming, times
 from app.upstream.awaited import Scope
 from app.upstream.graph import Graph
 from app.upstream.grid import MAX_ROWS, Cell, Grid
@@ -33,7 +30,7 @@ def in_grid(grid: Grid) -> list[TimedOut]:
     found = []
     for wait, index, run in _failed(grid):
         inputs = [grid.cell(task, index) if task else Cell() for task in grid.graph.named(wait).values()]
-        has_all = all(cell.state == RunState.SUCCEEDED for cell in inputs)
+        has_all = all(cell.is_done for cell in inputs)
         if has_all and any(_has_succeeded_after(cell, run) for cell in inputs):
             found.append(TimedOut(wait, run))
     return sorted(found, key=lambda each: each.run.scheduled_for)
@@ -42,15 +39,15 @@ def in_grid(grid: Grid) -> list[TimedOut]:
 def of_run(session: Session, graph: Graph, run: Any, now: datetime) -> list[TimedOut]:
     """Return the failed waits for which a retry or a manual run counts."""
     task = graph.get(run.task_id)
-    is_extra = periods.is_manual(run.scheduled_for)
-    if task is None or (run.kwargs is not None and not periods.is_repeat(run)):
+    is_extra = times.is_manual(run.scheduled_for)
+    if task is None or (run.kwargs is not None and not times.is_repeat(run)):
         return []
     # a manual run starts the waits in its chain again
     waits = [wait for wait in _waits_after(graph, task) if not (is_extra and task in graph.chain(wait))]
     if not waits:
         return []
     grid = _grid(session, graph, task, waits, now)
-    grid.read_chains(periods.time_of(run, graph.tasks.first_of(task)), count=1)
+    grid.read_chains(times.time_of(run, graph.tasks.first_of(task)), count=1)
     return [TimedOut(wait, failed) for wait, index, failed in _failed(grid) if index == 0 and wait in waits]
 
 
@@ -107,17 +104,20 @@ def _grid(session: Session, graph: Graph, task: Any, waits: Collection[Any], now
 
 
 def _failed(grid: Grid) -> Iterator[tuple[Any, int, Any]]:
-    """Yield the failed runs of waits, unless a retry would repeat a downstream task that was run manually."""
+    """Yield the failed runs of waits, unless Punctual retries them, or a downstream task was run manually."""
     for task in grid.rows:
         if task.wait_kwargs and task.state in IN_USE:
             for index, cell in enumerate(grid.cells.get(task.id, ())):
-                if cell.state == RunState.FAILED and not _has_continued(grid, task, index):
+                if cell.state != RunState.FAILED or _has_continued(grid, task, index):
+                    continue
+                if not resuming.may_resume(grid.graph.tasks, task, cell.run, grid.now):
                     yield task, index, cell.run
 
 
 def _has_continued(grid: Grid, wait: Any, index: int) -> bool:
-    return any(grid.cell(task, index).state in {RunState.SUCCEEDED, *OPEN} for task in grid.graph.started_by(wait))
+    cells = (grid.cell(task, index) for task in grid.graph.started_by(wait))
+    return any(cell.is_done or cell.state in OPEN for cell in cells)
 
 
 def _has_succeeded_after(cell: Cell, run: Any) -> bool:
-    return cell.state == RunState.SUCCEEDED and bool(cell.run.finished_at > run.finished_at)
+    return bool(cell.run and cell.run.is_done and cell.run.finished_at > run.finished_at)

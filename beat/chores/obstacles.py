@@ -1,4 +1,4 @@
-"""The chores that find and notify obstacles. They have a thread, because they may read all tasks or other shards."""
+"""The chores for obstacles and timed-out waits. They have a thread, because they may read all tasks or other shards."""
 
 from app import clock, db
 from app.broker import publisher
@@ -7,6 +7,7 @@ from app.monitoring import bursts
 from app.notifications import contact_incidents, delivery_runs, obstacle_notices
 from app.obstacles import files, predecessors, survey, waits
 from app.tasks.system import problem_incidents
+from app.upstream import resuming
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 START_DELAY = 15.0
@@ -23,6 +24,7 @@ class ObstacleChores(ChoreThread):
             Chore(name="recheck_files", interval=30, step=recheck_files, next_at=start),
             Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
+            Chore(name="resume_waits", interval=5, step=resume_waits, max_share=0.1),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
             Chore(name="watch_contacts", interval=15, step=watch_contacts, max_share=0.1),
         ]
@@ -70,6 +72,10 @@ def recheck_files() -> TurnResult:
 def check_predecessors() -> TurnResult:
     """Check the followers of tasks in other shards, and the tasks that waits name."""
     return TurnResult(predecessors.update_remote() + waits.update())
+
+
+def resume_waits() -> TurnResult:
+    return TurnResult(resuming.resume_repaired())
 
 
 def watch_contacts() -> TurnResult:

@@ -23,7 +23,6 @@ from app.redis import clients
 from app.shards import sessions
 from app.tasks.system import diagnosis
 from app.tasks.system.problem import Problem
-from app.upstream import order
 from deploy.doctor.findings import Finding, Level, ok, problem, warning
 from deploy.local.databases import embedded_postgres
 from deploy.shards import references, replication
@@ -126,7 +125,7 @@ def database(log: Path | None = None) -> Iterator[Finding]:
                 yield ok("PostgreSQL", f"version {major}, and the schema fits this release")
                 now = db.now(session)
                 # all at once, because a transaction must not wait for the reader of the output
-                yield from [*_clock(session, now), *diagnose(session, now), *_waits(session)]
+                yield from [*_clock(session, now), *diagnose(session, now)]
     except DBAPIError as exc:
         if not isinstance(exc.orig, psycopg.errors.InsufficientPrivilege):
             raise
@@ -192,9 +191,3 @@ def _finding(found: Problem) -> Finding:
     if found.fails:
         return problem(found.fails, message, found.remedy)
     return warning(found.warns or found.part.lower(), message, found.remedy)
-
-
-def _waits(session: Session) -> Iterator[Finding]:
-    with suppress(errors.Unavailable):  # another shard, which has its own finding
-        for _, found in order.find_in_shard(session)[: diagnosis.MAX_CAUSES]:
-            yield warning("waits", found.message, found.remedy)

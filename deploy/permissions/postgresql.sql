@@ -207,6 +207,8 @@ BEGIN
                 ' resends, caused_by, handover, due_at, skipped_by, planned_for, retried_at, before_retry, error,'
                 ' attempt, worker, attempt_started_at, sending)'),
             ('punctual_web', 'due_followers', 'SELECT, DELETE'),
+            ('punctual_web', 'outgoing_outcomes', 'SELECT (task_id, slot, run_state)'),
+            ('punctual_web', 'last_successes', 'SELECT, INSERT'),
             ('punctual_web', 'attempts', 'SELECT, INSERT'),
             ('punctual_web', 'output', 'SELECT'),
             ('punctual_web', 'targets', 'SELECT'),
@@ -246,11 +248,12 @@ BEGIN
                 ' is_retiming)'),
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),
             ('punctual_beat', 'due_followers', 'SELECT, DELETE'),
+            ('punctual_beat', 'outgoing_outcomes', 'SELECT (task_id, slot, run_state)'),
             ('punctual_beat', 'runs', 'SELECT, INSERT, UPDATE (target, queue, "limit", priority, state, reason, waits_for,'
                 ' limited_for, cancel_reason, attempt, worker, published_at, started_at, attempt_started_at,'
                 ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends,'
                 ' returned_claims, sending, time_limit, caused_by, handover, due_at, skipped_by, expires_at, trigger,'
-                ' fired_at, before_retry)'),
+                ' fired_at, before_retry, retried_at, respects_overlap)'),
             ('punctual_beat', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_beat', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_beat', 'output', 'SELECT'),
@@ -289,6 +292,8 @@ BEGIN
                 ' returned_claims, sending, time_limit, skipped_by, handover, caused_by, due_at, trigger, fired_at,'
                 ' before_retry)'),
             ('punctual_worker', 'due_followers', 'SELECT, DELETE'),
+            ('punctual_worker', 'outgoing_outcomes', 'SELECT (task_id, slot, run_state)'),
+            ('punctual_worker', 'last_successes', 'SELECT, INSERT'),
             ('punctual_worker', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_worker', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_worker', 'output', 'SELECT, INSERT, UPDATE (start, content)'),
@@ -355,7 +360,7 @@ BEGIN
         EXECUTE format('GRANT SELECT ON punctual_everywhere.%I TO %I', table_right.table_name, table_right.role);
     END LOOP;
     -- With these functions, a beat creates the partitions of the coming months, deletes expired data and corrects row
-    -- counts. It cannot create or delete anything else.
+    -- counts, and passes on the skips of another shard. It cannot create or delete anything else.
     FOR maintenance_function IN
         SELECT oid::regprocedure AS name, role FROM (VALUES
             ('punctual_beat', 'make_partition', 'EXECUTE'),
@@ -366,6 +371,7 @@ BEGIN
             ('punctual_beat', 'delete_task_rows', 'EXECUTE'),
             ('punctual_beat', 'delete_keys', 'EXECUTE'),
             ('punctual_beat', 'delete_audit_entries', 'EXECUTE'),
+            ('punctual_beat', 'note_skip', 'EXECUTE'),
             ('punctual_beat', 'outgrown_tables', 'EXECUTE'),
             ('punctual_beat', 'recount_tables', 'EXECUTE')
         ) AS function_rights (role, function_name, rights)

@@ -121,7 +121,7 @@ class Executions:
             _watch_stops()
         self._capture_output()
         capture.watch_states(task.backend, _note_state)
-        current = context.running(_current_run(reference))
+        current = context.running(_current_run(reference), last_success=_refuse_last_success)
         execution = _Execution(
             reference=dict(reference), started_at=time.monotonic(), current=current, orders=self.orders
         )
@@ -181,11 +181,13 @@ class Executions:
             self._report_end(execution, task, state, retval)
 
     def _report_end(self, execution: _Execution, task: Any, state: str, retval: Any) -> None:
+        skip = exceptions.find_skip(retval) if state == "FAILURE" else None
         has_returned = state == "SUCCESS" or (
             state == "IGNORED" and not (execution.is_continued or execution.successor)
         )
-        if has_returned and (refusal := self._refuse_result(execution, task, retval)):
-            state, retval, execution.is_continued = "FAILURE", refusal, False
+        if (has_returned or skip) and (refusal := self._refuse_result(execution, task, retval)):
+            state, retval, skip, execution.is_continued = "FAILURE", refusal, None, False
+            execution.error = execution.error if has_returned else None
         is_last = execution.reference.get(canvas.LAST) in {None, message_id(execution.reference)}
         is_continued = execution.is_continued or (state == "SUCCESS" and not is_last)
         if isinstance(retval, Reject):
@@ -203,6 +205,8 @@ class Executions:
         elif is_continued:
             seconds = reports.seconds_until(retval.when) if state == "RETRY" else execution.delay
             send("waiting", seconds=seconds, process=os.getpid())
+        elif skip:
+            send("succeeded", result=reports.result(str(skip)), is_skip=True)
         elif state == "SUCCESS":
             send("succeeded", result=reports.result(retval))
         elif state == "IGNORED" and execution.stored_failure:
@@ -360,6 +364,12 @@ def _current_execution(task_id: str | None) -> _Execution | None:
 def message_id(reference: Mapping[str, Any]) -> str:
     """Return Celery's id of an execution. Deferred calls and members of a replacement do not have that of their run."""
     return str(reference.get("message", reference["run"]))
+
+
+def _refuse_last_success(_run: context.CurrentRun) -> None:
+    raise exceptions.PermanentFailure(
+        "A connected app cannot read last_success. Run this function in Punctual's workers, or with --call."
+    )
 
 
 def _current_run(reference: Mapping[str, Any]) -> context.CurrentRun:

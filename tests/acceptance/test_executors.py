@@ -138,6 +138,25 @@ def test_the_members_of_an_exception_group_decide_the_retry(stack, executor, mem
     assert all(f": {member}" in run["error"]["traceback"] for member in members)
 
 
+@EVERYWHERE
+def test_a_skip_ends_a_run_without_a_retry(stack, executor):
+    run = ended(stack, create(stack, executor, "skip", "no files", retry={"max_attempts": 2}))
+    assert (run["state"], run["result"], run["error"]) == ("skipped", "no files", None)
+    assert outcomes(run) == ["nothing_to_do"]
+
+
+@EVERYWHERE
+def test_a_function_reads_its_last_success_except_in_a_connected_app(stack, executor):
+    task = create(stack, executor, "once", "first")
+    first = ended(stack, task)
+    if executor == "other":
+        assert first["error"]["message"].startswith("A connected app cannot read last_success.")
+        return
+    second = stack.api.post(f"/tasks/{task['id']}/run").json()
+    second = stack.api.get(f"/runs/{second['id']}", params={"wait": 20}).json()
+    assert second["result"] == f"{first['id']} returned first"
+
+
 def test_a_python_script_that_hangs_has_its_printed_lines(stack):
     argv = [sys.executable, "-c", "import time; print('step 1'); time.sleep(300)"]
     task = stack.create(target="shell.run", args=[argv], schedule={"type": "now"})

@@ -38,7 +38,6 @@ event with these fields in `data`:
 | `causes` | The number of causes. |
 | `obstacles` | The first 20 causes, each with `kind`, `message`, `remedy`, `since`, `tasks` and `examples`. |
 | `obstacles[].examples` | Up to three tasks, each with `task_id` and `task_name`. |
-| `is_warning` | Present and `true` if the tasks can run, but a wait accepts an outdated run. |
 """
 
 OUTAGES = "Outages"

@@ -167,7 +167,19 @@ def raise_group(members):
     raise ExceptionGroup("outer", [ExceptionGroup("inner", [kinds[member](member) for member in members])])
 
 
+def skip(message):
+    raise punctual.Skip(message)
+
+
+def return_once(value):
+    if last := punctual.current_run().last_success:
+        skip(f"{last.id} returned {last.result}")
+    return value
+
+
 LONGER = {
+    "skip": skip,
+    "once": return_once,
     "return unrun": return_unrun,
     "group": raise_group,
     "log after a program": log_after_program,

@@ -14,6 +14,7 @@ TABLES = (
     "app_queues",
     "due_followers",
     "due_reports",
+    "last_successes",
     "followed_tasks",
     "outgoing_outcomes",
     "shard_membership",

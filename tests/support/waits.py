@@ -4,6 +4,7 @@ import html
 import re
 from contextlib import contextmanager
 
+import punctual
 from app.broker.celery_app import celery_app
 from support import obstacles
 from support.system.waiting_worker import WaitingWorker
@@ -18,12 +19,14 @@ MANUAL = {"type": "manual"}
 
 @contextmanager
 def with_waits(system):
-    """Give the workers the target. The runs of a `job` fail while their name is in `broken`."""
-    system.broken = set()
+    """Give the workers the target. The runs of a `job` fail while their name is in `broken`, and skip in `idle`."""
+    system.broken, system.idle = set(), set()
 
     @celery_app.task(name="waits.flaky", shared=False, lazy=False)
     def flaky(name, mode="usual"):
         assert name not in system.broken, mode
+        if name in system.idle:
+            raise punctual.Skip("nothing new")
 
     upstream.register()
     plain = system.workers[:]
@@ -65,6 +68,26 @@ def go_to(system, seconds):
     """Move to so many seconds after the start of the test."""
     system.advance(seconds + 0.1 - system.clock.elapsed.total_seconds())
     system.settle()
+
+
+def cron(expression, zone="UTC"):
+    return {"type": "cron", "expression": expression, "timezone": zone}
+
+
+def at(system, day, hour, seconds=8):
+    """Move to an hour of a day, and let the system work. The clock begins at noon, and the first night is of day 1."""
+    go_to(system, day * DAY + (hour - 12) * HOUR)
+    system.run_for(seconds)
+
+
+def states(system, task):
+    return [run["reason"] if run["state"] == "skipped" else run["state"] for run in system.runs(task)]
+
+
+def retry(system, run, seconds=12, **body):
+    answer = system.post(f"/runs/{run['id']}/retry", **body)
+    system.run_for(seconds)
+    return answer
 
 
 def outcome(system, task, within=10):

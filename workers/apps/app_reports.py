@@ -287,7 +287,8 @@ def _is_from_celery(report: Fields, error_type: str) -> bool:
 
 def _ending(reference: RunReference, report: Fields) -> attempts.Success | attempts.Failure:
     if report["kind"] == "succeeded":
-        return attempts.Success(reference, result=outcomes.success(report["result"]).result)
+        result = outcomes.success(report["result"]).result
+        return attempts.Success(reference, result=result, is_skip=bool(report.get("is_skip")))
     error = outcomes.clean_error(report["error"])
     reason = Reason.BUSY if report.get("is_busy") else REASONS.get(error["type"], Reason.ERROR)
     if report.get("has_timed_out"):  # the task may have caught that exception, and raised another one

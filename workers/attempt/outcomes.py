@@ -42,6 +42,10 @@ class ProcessLost(Exception):
     """A process that supervises the run has died. The attempt is lost, and its target has not failed."""
 
 
+class Postponed(exceptions.RetryLater):
+    """A wait continues in another attempt, because its timeout counts from a later time. It has not failed."""
+
+
 class Outcome(NamedTuple):
     """The end of a target's call: a result as JSON, or an error."""
 
@@ -52,6 +56,9 @@ class Outcome(NamedTuple):
     retry_after: float | None = None
     """Seconds until the next attempt, if the exception sets them: see `punctual.exceptions.after`."""
     asks_for_retry: bool = False
+    is_skip: bool = False
+    is_requeued: bool = False
+    """Whether the attempt ends through no fault of its task."""
 
     @property
     def has_timed_out(self) -> bool:
@@ -64,7 +71,7 @@ class Outcome(NamedTuple):
         return self.reason == Reason.LOST and self.error is not None and self.error["type"] == NoRoom.__name__
 
 
-INTERRUPTED = Outcome(reason=Reason.LOST, error=failures.REQUEUED_ERROR, retry_after=programs.GRACE)
+INTERRUPTED = Outcome(reason=Reason.LOST, error=failures.REQUEUED_ERROR, retry_after=programs.GRACE, is_requeued=True)
 """The outcome of an attempt whose program was ended by the worker's stop signal."""
 
 HANDED_OVER = INTERRUPTED._replace(retry_after=0.0)
@@ -88,6 +95,10 @@ def success(result: Any) -> Outcome:
 def failed(raised: BaseException, stop: Stop = None) -> Outcome:
     """Return the outcome of a target that raised an exception. After a stop, the stop is the reason."""
     exc = exceptions.unwrap(raised)
+    if isinstance(exc, exceptions.Skip):  # `run_context.enter` raises the error of a stop instead
+        return success(results.to_text(exc, str))._replace(is_skip=True)
+    if isinstance(exc, Postponed) and not stop:
+        return Outcome(reason=Reason.LOST, retry_after=exc.after, is_requeued=True)
     after, message, reason = exceptions.after(exc), None, Reason.ERROR
     asks_for_retry = vars(exc).get("punctual_repeats", False)
     if isinstance(exc, Retry):  # from `self.retry` or `autoretry_for`, with the cause in one of these attributes
@@ -137,16 +148,16 @@ def record(ended: Sequence[EndedAttempt], worker: str) -> None:
 def _ending(ended: EndedAttempt, worker: str) -> attempts.Success | Failure:
     message, started_at, finished_at, outcome = ended
     if outcome.reason is None:
-        return attempts.Success(message.reference, started_at, finished_at, outcome.result)
+        return attempts.Success(message.reference, started_at, finished_at, outcome.result, outcome.is_skip)
     return Failure(
         reference=message.reference,
         reason=outcome.reason,
-        error=outcome.error or {},
+        error=outcome.error or failures.REQUEUED_ERROR,
         retry_after=outcome.retry_after,
         asks_for_retry=outcome.asks_for_retry,
         started_at=started_at,
         worker=worker,
-        is_requeued=outcome.had_no_room or outcome in (INTERRUPTED, HANDED_OVER),
+        is_requeued=outcome.had_no_room or outcome.is_requeued,
         is_unstarted=outcome.had_no_room,
     )
 

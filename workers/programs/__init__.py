@@ -13,7 +13,7 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from app import machine
@@ -96,15 +96,15 @@ class _Reaper:
                 if not reaper.users:
                     reaper.socket.close()
 
-    async def send(self, deadline: float, descriptors: Sequence[int]) -> None:
+    async def send(self, start: bytes, descriptors: Sequence[int]) -> None:
         while True:
             with contextlib.suppress(BlockingIOError):  # hundreds of programs wait for their start
-                socket.send_fds(self.socket, [process_reaper.DEADLINE.pack(deadline)], descriptors)
+                socket.send_fds(self.socket, [start], descriptors)
                 return
             await asyncio.sleep(0.05)
 
 
-async def run(
+async def run(  # noqa: PLR0913 - the parts of one request to the reaper
     argv: Sequence[str],
     env: Mapping[str, str],
     cwd: str | None,
@@ -114,12 +114,13 @@ async def run(
     deadline: float,
     on_wait: Callable[[str], None],
     keep_daemons: bool = False,
+    accepted: Collection[int] = (0,),
 ) -> Ending:
     """Run a program until it and all its descendants have ended. After any exception, end them first.
 
     Daemons are killed, or with `keep_daemons` left running, at the monotonic time `deadline` at the latest. `on_wait`
     gets the names of other leftovers that delay the end. Raise NoRoom or OSError if the program cannot start, and
-    ConnectionError if the reaper was killed.
+    ConnectionError if the reaper was killed. The program is successful if `accepted` has its exit code.
     """
     answer = bytearray()
 
@@ -132,7 +133,8 @@ async def run(
     with contextlib.ExitStack() as resources:
         try:
             reaper = resources.enter_context(_Reaper.use())
-            line, request, pipes = await _start(reaper, deadline, resources, keep_daemons=keep_daemons)
+            start = process_reaper.START.pack(deadline, bytes(code in accepted for code in range(256)))
+            line, request, pipes = await _start(reaper, start, resources, keep_daemons=keep_daemons)
         except OSError as exc:
             if exc.errno in SHORTAGES:
                 raise NoRoom(exc.strerror) from None
@@ -157,7 +159,7 @@ async def run(
 
 
 async def _start(
-    reaper: _Reaper, deadline: float, own_ends: contextlib.ExitStack, *, keep_daemons: bool
+    reaper: _Reaper, start: bytes, own_ends: contextlib.ExitStack, *, keep_daemons: bool
 ) -> tuple[socket.socket, socket.socket, list[int]]:
     """Pass the sockets and pipes of a new program to the reaper. Return the other ends."""
     sockets, pipes, descriptors = [], [], []
@@ -175,7 +177,7 @@ async def _start(
             os.set_blocking(read_end, False)
             pipes.append(read_end)
             descriptors.append(write_end)
-        await reaper.send(deadline, descriptors + pipes if keep_daemons else descriptors)
+        await reaper.send(start, descriptors + pipes if keep_daemons else descriptors)
     return sockets[0], sockets[1], pipes
 
 

@@ -1,7 +1,7 @@
 """Starts the programs of `shell.run` and cleans up after them, as one process between a worker and all its programs.
 
-Started as `python -I -S process_reaper.py GRACE LEFTOVER_TIMEOUT`. Its standard input is a socket that brings the
-deadline and four descriptors of each program: a line for the answer, the request, and the program's two streams. With
+Started as `python -I -S process_reaper.py GRACE LEFTOVER_TIMEOUT`. Its standard input is a socket that brings
+START and four descriptors of each program: a line for the answer, the request, and the program's two streams. With
 `keep_daemons`, the read ends of these streams follow.
 
 A successful program has not finished while it has leftovers in this session: only the worker's timeout ends that wait.
@@ -43,8 +43,9 @@ RLIMIT_LOCKS = 10
 """A limit that Linux does not enforce. It holds the pid of a program, because descendants inherit it even in a new
 session. So a program never waits for the leftovers of another one."""
 
-DEADLINE = struct.Struct("d")
-"""The message that starts a program: the monotonic time until which its daemons may run."""
+START = struct.Struct("d256s")
+"""The message that starts a program: the monotonic time until which its daemons may run, and a byte for each exit code,
+which is 1 for a success."""
 
 KILL_TIMEOUT = 1.0
 """Seconds to wait for killed processes. A process that hangs in the kernel is left alone."""
@@ -80,19 +81,24 @@ RESTORED_SIGNALS = (
 class _Program:
     """A program, its process group and its leftovers."""
 
-    def __init__(self, pid: int, line: int, outputs: list[int], deadline: float) -> None:
+    def __init__(self, pid: int, line: int, outputs: list[int], deadline: float, successes: bytes) -> None:
         self.pid = pid
         self.line = line
         self.outputs = outputs
         """The read ends of its streams. Only a program with `keep_daemons` has them."""
         self.deadline = deadline
+        self.successes = successes
         self.code: int | None = None
         self.leftovers: set[int] = set()
         self.announce_at = math.inf
 
+    @property
+    def has_succeeded(self) -> bool:
+        return self.code is not None and self.code >= 0 and bool(self.successes[self.code])
+
     def divide(self) -> tuple[set[int], set[int]]:
         """Return the leftovers that a successful program waits for, and the others."""
-        work = {pid for pid in self.leftovers if self.code == 0 and os.getsid(pid) == os.getsid(0)}
+        work = {pid for pid in self.leftovers if self.has_succeeded and os.getsid(pid) == os.getsid(0)}
         return work, self.leftovers - work
 
     def announce(self, awaited: set[int], now: float) -> None:
@@ -152,7 +158,7 @@ class _Reaper:
             _answer(program.line, "signalled", 1)
 
     def _start(self) -> None:
-        data, descriptors, _, _ = socket.recv_fds(self.requests, DEADLINE.size, 6)
+        data, descriptors, _, _ = socket.recv_fds(self.requests, START.size, 6)
         if not data:
             self.selector.unregister(self.requests)
             os.dup2(1, 2)  # this process may outlive the worker, and must not keep the worker's log open
@@ -168,14 +174,14 @@ class _Reaper:
             with contextlib.suppress(OSError):
                 os.setpgid(pid, pid)  # both processes do this, so that the group exists before any signal
             _answer(line, "group", pid)
-            program = self.programs[pid] = _Program(pid, line, descriptors[4:], *DEADLINE.unpack(data))
+            program = self.programs[pid] = _Program(pid, line, descriptors[4:], *START.unpack(data))
             descriptors = descriptors[1:4]
             self.selector.register(line, selectors.EVENT_READ, lambda: self._end(program))
         for descriptor in descriptors:
             os.close(descriptor)
 
     def _end(self, program: _Program) -> None:
-        if program.outputs and program.code == 0 and _has_no_writer(program.line):
+        if program.outputs and program.has_succeeded and _has_no_writer(program.line):
             self._release(program)  # the worker has died. A cancellation closes only its half of the line
         elif program not in self.kill_at:
             self.selector.unregister(program.line)
@@ -188,7 +194,7 @@ class _Reaper:
         del self.stop_at[program], self.programs[program.pid]
         if program.leftovers:
             self.released.add(program.pid)
-        _answer(program.line, "code", 0)
+        _answer(program.line, "code", program.code)
         with socket.socket(fileno=os.dup(program.line)) as line, contextlib.suppress(OSError):
             line.shutdown(socket.SHUT_WR)
         self.selector.modify(program.line, selectors.EVENT_READ, partial(self._take_outputs, program))
@@ -252,14 +258,14 @@ class _Reaper:
         """End the wait of programs that have no leftovers, or whose leftovers have had their time."""
         now = time.monotonic()
         for program, stop_at in tuple(self.stop_at.items()):
-            if program.outputs and program.code == 0:
+            if program.outputs and program.has_succeeded:
                 if now > program.deadline or all(map(_has_no_writer, program.outputs)):
                     self._release(program)
                 else:
                     program.announce(program.leftovers, now)
                 continue
             work, others = program.divide()
-            if not (work or (program.code == 0 and _kill(-program.pid, 0))):  # other systems know only the group
+            if not (work or (program.has_succeeded and _kill(-program.pid, 0))):  # other systems know only the group
                 if now > stop_at and program.signal(0):
                     _answer(program.line, "killed", _names(others))
                 if now > stop_at or not program.signal(0):

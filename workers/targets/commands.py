@@ -3,6 +3,7 @@
 import asyncio
 import codecs
 import signal
+from collections.abc import Collection
 from functools import partial
 from typing import TextIO
 
@@ -31,7 +32,7 @@ STOP_HELPERS = """`trap 'trap "" TERM; kill 0' EXIT`"""
 
 
 class ProgramFailed(RuntimeError):
-    """The program could not be started, or ended with a code other than 0."""
+    """The program could not be started, or ended with an unexpected code."""
 
     def __init__(self, *args: object, returncode: int | None = None) -> None:
         super().__init__(*args)
@@ -91,9 +92,16 @@ class Stream:
 
 
 async def execute(
-    argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream, *, keep_daemons: bool = False
+    argv: list[str],
+    env: dict[str, str],
+    cwd: str | None,
+    stdout: Stream,
+    stderr: Stream,
+    *,
+    keep_daemons: bool = False,
+    accepted: Collection[int] = (0,),
 ) -> Ending:
-    """Run a program. Raise OSError if it cannot start."""
+    """Run a program. `accepted` has the exit codes that are no failure. Raise OSError if it cannot start."""
     backlog, waits = Backlog(margin=2 * secrets.searches().output.max_length), []
     readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
     deadline = run_context.deadline.get() - TIMEOUT_MARGIN
@@ -104,7 +112,7 @@ async def execute(
 
     try:
         end = await programs.run(
-            argv, env, cwd, *readers, deadline=deadline, on_wait=announce, keep_daemons=keep_daemons
+            argv, env, cwd, *readers, deadline=deadline, on_wait=announce, keep_daemons=keep_daemons, accepted=accepted
         )
     except ConnectionError:
         raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed") from None
@@ -115,7 +123,7 @@ async def execute(
         await backlog.finish()
     if end.killed:
         run_output.warn(f"Punctual killed {', '.join(end.killed)}, which the program had left running.")
-    if end.code == 0 and end.is_signalled:
+    if end.code in accepted and end.is_signalled:
         stop_signal.raise_if_stopping()
     return end
 

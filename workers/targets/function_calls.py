@@ -1,6 +1,7 @@
 """`call` of `shell.run`: calls a function with a project's own Python. See `punctual.execution.own_python`."""
 
 import asyncio
+import dataclasses
 import json
 import math
 import re
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import punctual
-from app import redaction, secrets
+from app import errors, redaction, secrets
 from punctual.execution import excerpts, results
 from punctual.execution.own_python import LAUNCHER, MARKS, OUTCOME, REQUEST, RUN, STACK
 from punctual.types import Json
@@ -73,7 +74,7 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
     stdout, stderr = _Output(), Stream("stderr", sys.stderr)
     request = {"args": [], "kwargs": {}} | request | place | {"worker_bin": str(Path(sys.executable).parent)}
     # in files, because other users would see the arguments in a command line
-    files = {REQUEST: json.dumps(request), RUN: json.dumps(_describe_run())}
+    files = {REQUEST: json.dumps(request), RUN: json.dumps(await _describe_run())}
     with script_folders.create("call", LAUNCHER, SCRIPT, files) as folder:
         try:
             (folder / "punctual").symlink_to(Path(punctual.__file__).parent)
@@ -83,7 +84,7 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
         except asyncio.CancelledError as exc:
             outcome = _read_outcome(folder)
             error = RemoteError(outcome.get("error", {}).get("traceback") or _read_stack(folder))
-            error.__notes__ = getattr(exc, "__notes__", None) or [RETURNED] * ("result" in outcome)
+            error.__notes__ = getattr(exc, "__notes__", None) or [RETURNED] * ("result" in outcome or "skip" in outcome)
             raise error from None
         outcome, has_started, code = _read_outcome(folder), not (folder / REQUEST).exists(), end.code
         if "error" in outcome:
@@ -91,6 +92,8 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
     if outcome and outcome["is_interrupted"]:  # a shutdown's signal, so the run must be repeated
         raise ProgramFailed(f"SIGTERM interrupted {function}. Its work may be incomplete.", returncode=-signal.SIGTERM)
     if outcome and code == 0:
+        if "skip" in outcome:
+            raise punctual.Skip(outcome["skip"])
         return _result(outcome)
     cause = _MARK.sub("", commands.describe_failure(python[0], end, stdout, stderr))
     if not has_started:
@@ -108,14 +111,25 @@ def _directory(cwd: str | None) -> str:
         return cwd or "."
 
 
-def _describe_run() -> Json | None:
+async def _describe_run() -> Json | None:
     run = run_context.current()
     if run is None:
         return None
-    fields = vars(run) | {"scheduled_for": run.scheduled_for.isoformat(), "planned_for": run.planned_for.isoformat()}
+    fields = {field.name: getattr(run, field.name) for field in dataclasses.fields(run)}
+    fields |= {"scheduled_for": run.scheduled_for.isoformat(), "planned_for": run.planned_for.isoformat()}
+    # Only a function that reads it must fail. RuntimeError means that the system has no thread left.
+    with suppress(errors.Unavailable, RuntimeError):
+        fields["last_success"] = _describe_success(await asyncio.to_thread(lambda: run.last_success))
     if cause := run.caused_by:
         fields["caused_by"] = json.dumps(vars(cause) | {"result": excerpts.plain(cause.result)})
     return fields | {"zone": str(run.scheduled_for.tzinfo)}
+
+
+def _describe_success(success: punctual.LastSuccess | None) -> Json | None:
+    if success is None:
+        return None
+    times = {"planned_for": success.planned_for.isoformat(), "started_at": success.started_at.isoformat()}
+    return {"id": success.id, "result": excerpts.plain(success.result), **times}
 
 
 def _read_outcome(folder: Path) -> Json:

@@ -11,13 +11,13 @@ from typing import Any, Literal
 from urllib.parse import quote
 
 from app import secrets, settings
-from app.arguments import placeholders, validation
+from app.arguments import last_values, placeholders, validation
 from app.broker.celery_app import celery_app
 from app.monitoring import request_causes
 from app.outgoing import exchange, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy
 from punctual.execution import results
-from workers.attempt import run_context
+from workers.attempt import last_success, run_context
 
 MAX_BODY = 16 * 1024
 """Characters of a response's body that are kept."""
@@ -64,7 +64,7 @@ class Call:
 
     __slots__ = ("expect", "id", "omitted", "request", "timeout", "url")
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the arguments of `request`
         self,
         run: CurrentRun | str,
         /,
@@ -75,6 +75,8 @@ class Call:
         body: str | None = None,
         expect: list[int] | None = None,
         timeout: float = TIMEOUT,
+        *,
+        last: last_values.LastValues | None = None,
     ) -> None:
         given = {"url": url, "headers": headers, "json": json, "body": body}
         for _, problem in validation.request_errors({**given, "method": method, "expect": expect, "timeout": timeout}):
@@ -83,7 +85,7 @@ class Call:
         sent = given["headers"] = safe_http.sent_headers(headers or {})
         content = validation.request_content(json, body)
         if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(sent.values())):
-            url, sent, json, body = placeholders.fill("http.request", given, run).values()
+            url, sent, json, body = placeholders.fill("http.request", given, run, last).values()
             content = validation.request_content(json, body)
         self.id, about = (run.id, _about(run)) if isinstance(run, CurrentRun) else (run, {})
         sent = safe_http.with_defaults(validation.without_length(sent, content), about) if sent else about
@@ -145,9 +147,12 @@ async def request(
     timeout: float = TIMEOUT,
 ) -> dict[str, Any]:
     """Call a URL. Fail unless the status is one of `expect`, or by default any 2xx."""
-    return await Call(
-        run_context.current() or self.request.id, url, method, headers, json, body, expect, timeout
-    ).send()
+    run, arguments = run_context.current(), (url, method, headers, json, body, expect, timeout)
+    try:
+        return await Call(run or self.request.id, *arguments).send()
+    except last_values.Unread:
+        assert run is not None
+    return await Call(run, *arguments, last=await last_success.read_values(run)).send()
 
 
 def _about(run: CurrentRun) -> dict[str, str]:

@@ -4,12 +4,13 @@ import errno
 import os
 import signal
 import sys
-from typing import Any
+from typing import Any, NamedTuple
 
+import punctual
 from app import messages
 from app.arguments import placeholders, shell_scripts, validation
 from app.broker.celery_app import celery_app
-from workers.attempt import coroutines, run_context
+from workers.attempt import coroutines, last_success, run_context
 from workers.targets import commands, function_calls, script_folders
 from workers.targets.commands import ProgramFailed, Stream
 
@@ -30,6 +31,14 @@ SIGPIPE_ADVICE = (
 BASH_ADVICE = "Install bash on the worker, and check PATH. Or write `sh -c '…'`, without “Run in a shell” in the form."
 
 
+class _Rules(NamedTuple):
+    """The arguments that decide how a program ends."""
+
+    expect: list[int]
+    skip_on: list[int]
+    keep_daemons: bool
+
+
 @celery_app.task(name=messages.COMMAND, batchable=False)  # type: ignore[untyped-decorator]
 def run(
     argv: list[str],
@@ -38,46 +47,50 @@ def run(
     call: dict[str, Any] | None = None,
     *,
     keep_daemons: bool = False,
+    expect: list[int] | None = None,
+    skip_on: list[int] | None = None,
 ) -> Any:
-    """Run a program, given as a list of its name and arguments. Fail if it ends with a code other than 0."""
+    """Run a program, given as a list of its name and arguments. Fail unless `expect` or `skip_on` has its exit code."""
     for _, problem in validation.program_errors(locals()):
         raise ValueError(problem)
-    env = env or {}
-    if run := run_context.current():
-        arguments = {"argv": argv, "env": env, "cwd": cwd, "call": call}
-        argv, env, cwd, call = placeholders.fill("shell.run", arguments, run).values()
-        env = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()} | env
-        env.setdefault("RUN_ID", run.id)
+    arguments = {"argv": argv, "env": env or {}, "cwd": cwd, "call": call}
     # not `async def`, because beats would then send commands to the event loops of other targets
-    if call is not None:
-        return coroutines.finish(function_calls.call(call, argv, _environment(env), cwd))
+    return coroutines.finish(_run(arguments, _Rules(expect or [0], skip_on or [], keep_daemons)))
+
+
+async def _run(arguments: dict[str, Any], rules: _Rules) -> Any:
+    variables = {}
+    if run := run_context.current():
+        last = await last_success.read_values(run) if placeholders.uses_last_success(arguments) else None
+        arguments = placeholders.fill("shell.run", arguments, run, last)
+        variables = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()}
+        variables["RUN_ID"] = run.id
+    argv, env, cwd = arguments["argv"], _environment(variables | arguments["env"]), arguments["cwd"]
+    if arguments["call"] is not None:
+        return await function_calls.call(arguments["call"], argv, env, cwd)
     if runner := shell_scripts.file_runner(argv):
-        return coroutines.finish(_supervise_file(runner, argv[-1], _environment(env), cwd, keep_daemons=keep_daemons))
-    return coroutines.finish(_supervise(argv, _environment(env), cwd, keep_daemons=keep_daemons))
+        # a script with a `#!` line may refer to itself, and name its locks and logs after `$0`
+        name = f"task-{run.task_id}" if run else "script"
+        with script_folders.create("script", name, argv[-1], {}) as folder:
+            return await _supervise([*runner, str(folder / name)], env, cwd, rules)
+    return await _supervise(argv, env, cwd, rules)
 
 
-async def _supervise_file(
-    runner: list[str], script: str, env: dict[str, str], cwd: str | None, *, keep_daemons: bool
-) -> dict[str, Any]:
-    """Run a script with a `#!` line as a file, because it may refer to itself."""
-    run = run_context.current()
-    name = f"task-{run.task_id}" if run else "script"  # scripts name their locks and logs after `$0`
-    with script_folders.create("script", name, script, {}) as folder:
-        return await _supervise([*runner, str(folder / name)], env, cwd, keep_daemons=keep_daemons)
-
-
-async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None, *, keep_daemons: bool) -> dict[str, Any]:
+async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None, rules: _Rules) -> dict[str, Any]:
     stdout, stderr = Stream("stdout", sys.stdout), Stream("stderr", sys.stderr)
+    accepted = {*rules.expect, *rules.skip_on}
     try:
-        end = await commands.execute(argv, env, cwd, stdout, stderr, keep_daemons=keep_daemons)
+        end = await commands.execute(argv, env, cwd, stdout, stderr, keep_daemons=rules.keep_daemons, accepted=accepted)
     except OSError as exc:
         message = f"cannot start {argv[0]}: {exc}"
         if argv[0] == "bash" and str(exc) == os.strerror(errno.ENOENT):
             message += f". {BASH_ADVICE}"
         raise ProgramFailed(message) from None
     code = end.code
-    if code != 0:
+    if code not in rules.expect:
         message = commands.describe_failure(argv[0], end, stdout, stderr)
+        if code in rules.skip_on:
+            raise punctual.Skip(message)
         if code in SIGPIPE_CODES:
             message += f". {SIGPIPE_ADVICE}"
         raise ProgramFailed(message, returncode=code)

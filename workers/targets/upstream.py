@@ -12,10 +12,11 @@ from uuid import UUID
 import punctual
 from app import settings
 from app.broker.celery_app import celery_app
+from app.json_values import format_time
 from app.messages import UPSTREAM_WAIT
 from app.upstream import awaited, polling, results
 from app.upstream.polling import Wait
-from workers.attempt import run_context
+from workers.attempt import outcomes, output, run_context
 
 POLL_INTERVAL = 3.0
 
@@ -82,24 +83,30 @@ def _polled(wait: Wait) -> Iterator[asyncio.Event]:
             _pollers.pop(loop).task.cancel()
 
 
-async def wait(*, tasks: list[str]) -> dict[str, Any]:
-    """Wait until the latest due run of each task has succeeded, and return those runs. Fail at the timeout."""
+async def wait(*, tasks: list[str], ahead: float | str | None = None) -> dict[str, Any]:
+    """Wait until each task is up to date for this period, and return the runs that show it. Fail at the timeout."""
     run = run_context.current()
     if run is None:
         raise punctual.PermanentFailure(f"{UPSTREAM_WAIT} works only as the target of a task.")
     if not (keys := awaited.keys_of({"tasks": tasks})):
         raise punctual.PermanentFailure(awaited.INVALID)
-    unchecked = dict.fromkeys(keys, polling.UNCHECKED)
-    state = Wait(task_id=UUID(run.task_id), run_id=UUID(run.id), slot=run.scheduled_for, keys=keys, missing=unchecked)
-    end = asyncio.get_running_loop().time() + run_context.deadline.get() - time.monotonic() - MARGIN
+    if awaited.has_invalid_ahead({"ahead": ahead}):
+        raise punctual.PermanentFailure(awaited.INVALID_AHEAD)
+    state = Wait.of(UUID(run.task_id), UUID(run.id), run.scheduled_for, {"tasks": tasks, "ahead": ahead})
+    loop = asyncio.get_running_loop()
+    start = loop.time()
+    end = start + run_context.deadline.get() - time.monotonic() - MARGIN
     with _polled(state) as changed, contextlib.suppress(TimeoutError):
         async with asyncio.timeout_at(end) as timeout:
             while state.missing and not state.problem:
                 await changed.wait()
                 changed.clear()
-                timeout.reschedule(end - state.earlier_seconds)
+                timeout.reschedule(end - max(0.0, state.earlier_seconds))
                 if state.missing and not state.problem:
                     punctual.progress(1 - len(state.missing) / len(keys), f"Waiting for {_describe(state)}")
+    if state.missing and not state.problem and state.earlier_seconds < -MARGIN:
+        output.warn(f"The wait continues, because its timeout counts from {format_time(state.due_at)}.")
+        raise outcomes.Postponed(after=max(0.0, start - state.earlier_seconds - loop.time()))
     if state.missing:
         raise UpstreamMissing(state.problem or f"Still waiting at the timeout for {_describe(state)}.")
     punctual.progress(1)

@@ -199,7 +199,7 @@ def record_repetition(
     if isinstance(ending, attempts.Failure):
         values |= {"outcome": RunState.FAILED, "error": json.dumps(ending.error)}
     else:
-        values |= {"outcome": RunState.SUCCEEDED, "error": None}
+        values |= {"outcome": Reason.NOTHING_TO_DO if ending.is_skip else RunState.SUCCEEDED, "error": None}
     values["external_queues"] = list(settings.load().external_queues)
     return session.scalar(_RECORD_REPETITION, values) is not None
 
@@ -261,10 +261,10 @@ _LOCK_HELD = text(f"""
 """)  # noqa: S608 - constants
 
 # A repeated report finds another attempt number.
-_RECORD_REPETITION = text("""
+_RECORD_REPETITION = text(f"""
     WITH repeated AS (
         UPDATE runs SET attempt = attempt + 1
-        WHERE id = :run AND scheduled_for = :slot AND attempt = :attempt AND state IN ('succeeded', 'failed')
+        WHERE id = :run AND scheduled_for = :slot AND attempt = :attempt AND {run_conditions.HAS_OUTCOME}
             AND claim_id <> :claim AND queue = ANY(CAST(:external_queues AS text[]))
         RETURNING id, scheduled_for, attempt - 1 AS attempt
     )
@@ -274,4 +274,4 @@ _RECORD_REPETITION = text("""
     FROM repeated
     ON CONFLICT DO NOTHING
     RETURNING attempt
-""")
+""")  # noqa: S608 - a constant

@@ -12,11 +12,11 @@ from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.db import run_conditions
-from app.enums import RunState
+from app.enums import Reason, RunState
 from app.messages import RunReference
 from app.models import Run
 from app.monitoring.statistics import rollups
-from app.runs import events, recent_months
+from app.runs import events, last_successes, recent_months
 from app.runs.attempts import backstop, failures
 from app.runs.attempts.policy import Failure
 
@@ -24,19 +24,21 @@ from app.runs.attempts.policy import Failure
 class Success(NamedTuple):
     """A successful attempt, with its start and end by PostgreSQL's clock and its result as JSON.
 
-    Without a start, the recorded one applies. Without an end, the run ends now.
+    Without a start, the recorded one applies. Without an end, the run ends now. A skip had nothing to do, and its
+    result is its message.
     """
 
     reference: RunReference
     started_at: datetime | None = None
     finished_at: datetime | None = None
     result: str | None = None
+    is_skip: bool = False
 
 
 def finish(endings: Sequence[Success | Failure]) -> dict[RunReference, RunState]:
     """Record outcomes in separate transactions, see `finish_in`. Repeating this does no harm."""
     # almost all outcomes are successes in time, and these need only one statement
-    successes = [each for each in endings if isinstance(each, Success)]
+    successes = [each for each in endings if isinstance(each, Success) and not each.is_skip]
     succeeded = _recorded(successes, _succeed(_values(successes))) if successes else []
     events.report(succeeded, RunState.SUCCEEDED)
     states = dict.fromkeys(succeeded, RunState.SUCCEEDED)
@@ -63,7 +65,7 @@ def finish_in(session: Session, endings: Sequence[Success | Failure]) -> dict[Ru
     backstop has ended, until the next one is due, and the success that another app reports for an expired run.
     """
     succeeded = []
-    if successes := [each for each in endings if isinstance(each, Success)]:
+    if successes := [each for each in endings if isinstance(each, Success) and not each.is_skip]:
         succeeded = _recorded(successes, _record_successes(_values(successes), session))
     if len(succeeded) < len(successes):
         external = {"external_queues": list(settings.load().external_queues)}
@@ -72,7 +74,18 @@ def finish_in(session: Session, endings: Sequence[Success | Failure]) -> dict[Ru
         succeeded += late
     events.report_after(session, succeeded, RunState.SUCCEEDED)
     states = failures.fail_all(session, [each for each in endings if isinstance(each, Failure)])
-    return states | dict.fromkeys(succeeded, RunState.SUCCEEDED)
+    skipped = _skip(session, [each for each in endings if isinstance(each, Success) and each.is_skip])
+    return states | dict.fromkeys(succeeded, RunState.SUCCEEDED) | dict.fromkeys(skipped, RunState.SKIPPED)
+
+
+def _skip(session: Session, skips: Sequence[Success]) -> list[RunReference]:
+    if not skips:
+        return []
+    statement = _ending_statement(recent_months.ALL, RunState.SKIPPED, Reason.NOTHING_TO_DO)
+    skipped = _recorded(skips, statement(_values(skips), session))
+    last_successes.track(session, {reference.task for reference in skipped})
+    events.report_after(session, skipped, RunState.SKIPPED, Reason.NOTHING_TO_DO)
+    return skipped
 
 
 def correct_ends(session: Session, delays: Mapping[RunReference, timedelta]) -> None:
@@ -82,7 +95,7 @@ def correct_ends(session: Session, delays: Mapping[RunReference, timedelta]) -> 
 
 
 def _values(successes: Sequence[Success]) -> dict[str, list[Any]]:
-    references, started_at, finished_at, results = zip(*successes, strict=True)
+    references, started_at, finished_at, results, _ = zip(*successes, strict=True)
     return run_conditions.attempts_values(references, started_at=started_at, finished_at=finished_at, result=results)
 
 
@@ -95,17 +108,18 @@ def _recorded(successes: Sequence[Success], rows: Sequence[Any]) -> list[RunRefe
 
 
 def _record_successes(values: Mapping[str, Any], session: Session | None = None) -> list[tuple[UUID, int]]:
-    statement = _succeed_statement(recent_months.of_slots(values["wanted_slot"]))
+    statement = _ending_statement(recent_months.of_slots(values["wanted_slot"]), RunState.SUCCEEDED)
     return statement(values, session)
 
 
-@lru_cache(maxsize=2)
-def _succeed_statement(in_months: str) -> db.DriverStatement:
+@lru_cache(maxsize=4)
+def _ending_statement(in_months: str, state: RunState, reason: Reason | None = None) -> db.DriverStatement:
     return db.DriverStatement(
         update(Run)
         .where(run_conditions.is_in_with_state(_successes, {RunState.RUNNING}), text(in_months))
         .values(
-            state=RunState.SUCCEEDED,
+            state=state,
+            **({"reason": reason} if reason else {}),
             result=cast(_successes.c.result, JSONB),
             error=null(),
             finished_at=func.coalesce(_successes.c.finished_at, func.statement_timestamp()),

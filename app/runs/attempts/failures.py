@@ -13,14 +13,14 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import DateTime, Interval, Text, case, cast, func, select, text, update
+from sqlalchemy import DateTime, Interval, Text, case, cast, func, null, select, text, update
 from sqlalchemy.dialects.postgresql import JSONB, insert
 from sqlalchemy.orm import Session
 
 from app import db, errors, settings
 from app.access import audit_log
 from app.db import run_conditions
-from app.enums import Action, IncidentKind, Reason, RunState, TaskState
+from app.enums import OPEN, Action, IncidentKind, Reason, RunState, TaskState
 from app.messages import BUILT_IN_TARGETS, MAX_APP_ABSENCE, SYSTEM_PREFIX, UPSTREAM_WAIT, RunReference
 from app.models import Attempt, Run, Task
 from app.monitoring import causes, incidents
@@ -79,7 +79,7 @@ def _lock(session: Session, failures: Sequence[Failure]) -> list[tuple[Failure, 
 
 
 def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = None) -> Run:
-    """Retry a failed or cancelled run under the same id.
+    """Retry a run under the same id, if it has failed, was cancelled or had nothing to do.
 
     Raise NotFound, PreconditionFailed if the run no longer matches `tag`, or Conflict if it cannot be retried.
     """
@@ -90,15 +90,14 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
         raise errors.NotFound("There is no such run.")
     run: Run = row[0]
     run_conditions.require_tag(run, tag)
-    if run.state not in {RunState.FAILED, RunState.CANCELLED}:
+    if run.retried_at and not run.is_manual_retry and run.state in {RunState.SUCCEEDED, *OPEN}:
+        return run  # `resume` was faster
+    if run.state not in {RunState.FAILED, RunState.CANCELLED} and not run.had_nothing_to_do:
         raise errors.Conflict(f"Only failed, cancelled and skipped runs can be retried; this one is {run.state}.")
     if row[1] == TaskState.DELETED:
         raise errors.Conflict("The task of this run was deleted, so the run cannot be retried.")
     archive(session, [run_conditions.reference(run)])
-    # without a priority, the run no longer counts as retried together with others
-    values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at", "cancel_reason"))
-    values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "retry_respects_overlap": False}
-    values |= {"retried_at": now, "before_retry": text(manual_retries.SNAPSHOT)}
+    values = _retry_values(now) | {"retry_respects_overlap": False}
     if run.state == RunState.CANCELLED and run.started_at is None:
         values["due_at"] = now  # otherwise its first start would count as late
     with audit_log.log_changes(session, now, Action.RETRY, [run]):
@@ -106,6 +105,27 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
         rollups.reopen(session, [run.scheduled_for])  # the rollup of its minute may have been closed
         session.refresh(run)
     return run
+
+
+def resume(session: Session, now: datetime, references: Sequence[RunReference]) -> int:
+    """Retry failed waits on Punctual's own behalf, unless they have changed. Return their number."""
+    is_failed = run_conditions.is_in_with_state(_ended, {RunState.FAILED})
+    failed = select(Run.id, Run.task_id, Run.scheduled_for, Run.attempt).join_from(_ended, Run, is_failed)
+    locked = failed.with_for_update(of=Run, skip_locked=True)
+    runs = db.execute(session, locked, run_conditions.attempts_values(references)).all()
+    if references := [run_conditions.reference(run) for run in runs]:
+        archive(session, references)
+        statement = update(Run).where(is_failed).values(_retry_values(now) | {"retry_respects_overlap": None})
+        db.execute(session, statement, run_conditions.attempts_values(references))
+        rollups.reopen(session, [reference.slot for reference in references])
+    return len(references)
+
+
+def _retry_values(now: datetime) -> dict[str, Any]:
+    # without a priority, the run no longer counts as retried together with others
+    values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at", "cancel_reason"))
+    values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp()}
+    return values | {"retried_at": now, "before_retry": text(manual_retries.SNAPSHOT)}
 
 
 def requeue(
@@ -240,7 +260,7 @@ _LOCK_RUNS = text(f"""
             count(*) FILTER (WHERE outcome = 'lost' AND (attempts.started_at IS NOT NULL OR is_external)) AS lost
         FROM attempts
         WHERE wanted.attempt > 1 AND run_id = wanted.id AND attempts.scheduled_for = slot
-            AND outcome IN ('requeued', 'busy', 'lost', 'cancelled')
+            AND outcome IN ('requeued', 'busy', 'lost', 'cancelled', 'nothing_to_do')
     ) AS past
     WHERE ( -- always true. It locks the tasks that `pausing` may need, because tasks are locked before runs
         SELECT count(*) FROM (
@@ -268,6 +288,7 @@ _RECORD_FAILURES = (
         state=_failed.c.state,
         reason=_failed.c.reason,
         error=cast(_failed.c.error, JSONB),
+        result=null(),  # the message of an earlier skip
         retry_at=case((~_is_over, func.statement_timestamp() + _failed.c.delay), else_=Run.retry_at),
         waits_for=case((~_is_over, Run.waits_for)),
         finished_at=case((_is_over, func.statement_timestamp())),

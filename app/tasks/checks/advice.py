@@ -115,6 +115,8 @@ def _misspellings(text: str) -> Iterator[str]:
             yield f"{match[0]} is sent as text. For the placeholder, write {{{{{_corrected(nearly)}}}}}."
         elif cause := _corrected_cause(match[1].strip()):
             yield f"{match[0]} is sent as text. For the placeholder, write {{{{{cause}}}}}."
+        elif re.search(r"last[-_ ]?succ", match[1], re.IGNORECASE):
+            yield f"{match[0]} is sent as text. Write {{{{last_success.planned_for}}}} or {{{{last_success.result}}}}."
 
 
 def _shift_advice(text: str) -> str | None:

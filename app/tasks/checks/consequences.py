@@ -16,12 +16,10 @@ from sqlalchemy.orm import Session
 from app import errors
 from app.enums import RunState, TaskState, Trigger
 from app.json_values import format_time
-from app.messages import UPSTREAM_WAIT
 from app.models import Run, Task
-from app.upstream import awaited, order, periods, reading, timed_out
+from app.upstream import awaited, reading, timed_out
 from app.upstream import graph as graphs
 from app.upstream.graph import Graph
-from punctual import schedule_types
 from punctual.text import wording
 
 MAX_WARNINGS = 10
@@ -69,24 +67,6 @@ def following(graph: Graph, task_id: UUID) -> list[str]:
 
     task = graph.get(task_id)
     return [each.name for each in graph.later(task, follows)] if task else []
-
-
-def of_order(session: Session, tasks: Sequence[Any], now: datetime) -> dict[UUID, list[str]]:
-    """Warn of the waits that these saved tasks make accept a previous run. One of the tasks gets each warning."""
-    # other tasks have no order, and an app may save thousands of them
-    tasks = [task for task in tasks if periods.has_series(task) or schedule_types.of(task.schedule).has_upstream]
-    saved = {task.id for task in tasks}
-    found = defaultdict(list)
-    with suppress(errors.Unavailable):
-        wait_ids = [task.id for task in tasks if task.target == UPSTREAM_WAIT]
-        wait_ids += [row.id for row in graphs.find_later(session, saved, for_waits=True).values() if row.is_wait]
-        graph = Graph.of(session, wait_ids)
-        for wait in filter(None, map(graph.get, dict.fromkeys(wait_ids))):
-            if finding := order.find(graph, wait, now, looks_ahead=True):
-                sides = [wait, *graph.chain(finding.task), *graph.chain(wait)]
-                if cause := next((each for each in sides if each.id in saved), None):
-                    found[cause.id].append(finding.text)
-    return {task_id: texts[:MAX_WARNINGS] for task_id, texts in found.items()}
 
 
 def of_rename(session: Session, old_name: str, task: Task) -> list[str]:

@@ -46,7 +46,6 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     now = clock.now()
     date_warnings = jittered_dates.of_tasks(session, tasks, now)
     wait_warnings = wait_checks.warnings(session, tasks)
-    order_warnings = consequences.of_order(session, tasks, now)
     without_readers = _find_without_readers(session, tasks)
     saved = []
     for task in tasks:
@@ -58,7 +57,6 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += advice.notify_warnings(task.notify, task.schedule)
         found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
         found += wait_warnings.get(task.id, ())
-        found += order_warnings.get(task.id, ())
         if task.id in without_readers:
             found.append(NO_READER)
         found += date_warnings.get(task.id, ())

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -15,14 +16,9 @@ from app.access import actors
 from app.messages import NAMES_TASKS, UPSTREAM_WAIT
 from app.models import Task
 from app.obstacles import waits as wait_obstacles
-from app.upstream import awaited
+from app.upstream import awaited, times
 from app.upstream.awaited import Scope
-from punctual._time_limits import DEFAULT_TIMEOUT
-
-DEFAULT_TIMEOUT_WARNING = (
-    f"It fails after waiting for {DEFAULT_TIMEOUT // 60} minutes, the default timeout."
-    " If its tasks may take longer, set timeout, for example to 2h."
-)
+from punctual._time_limits import WAIT_TIMEOUT
 
 
 def find_waits(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
@@ -50,6 +46,8 @@ def approve(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     found = _find(session, [key for task in waits.values() for key in awaited.keys_of(task.kwargs)])
     problems = {}
     for index, task in waits.items():
+        if awaited.has_invalid_ahead(task.kwargs):
+            problems[index] = {"kwargs": {"ahead": [awaited.INVALID_AHEAD]}}
         if messages := list(_call_errors(task.args, task.kwargs, found, scope)):
             problems[index] = {"kwargs": {"tasks": messages}}
     return problems
@@ -68,7 +66,27 @@ def approve_run(session: Session, task: Task, args: Sequence[Any], kwargs: dict[
     messages = list(_call_errors(args, kwargs, found, Scope.of_actor(actor)))
     if messages := messages + [_unreadable(key) for key in keys if key not in found.by_key]:
         raise errors.Invalid(errors={"kwargs": {"tasks": messages}})
-    return {"tasks": [str(found.by_key[key].id) for key in keys]} if actor and actor.is_restricted else kwargs
+    if awaited.has_invalid_ahead(kwargs):
+        raise errors.Invalid(errors={"kwargs": {"ahead": [awaited.INVALID_AHEAD]}})
+    if actor and actor.is_restricted:
+        return kwargs | {"tasks": [str(found.by_key[key].id) for key in keys]}
+    return kwargs
+
+
+def fit_timeouts(session: Session, tasks: Sequence[Any]) -> None:
+    """Limit the default timeout of the waits among linked tasks to the length of their periods."""
+    waits = [task for task in tasks if task.target == UPSTREAM_WAIT and task.timeout == task.default_timeout]
+    if not waits:
+        return
+    found, now = _find(session, [str(task.id) for task in waits]), db.now(session)
+    built_in = select(Task).where(Task.id.in_(task.id for task in waits), Task.wait_scope.is_not(None))
+    rows = {row.id: row for row in session.scalars(built_in)}
+    for task in (task for task in waits if task.id in rows):
+        timeout = timedelta(seconds=WAIT_TIMEOUT)
+        with suppress(*times.SCHEDULE_ERRORS):
+            timeout = min(timeout, times.period_length(found.first_of(found.by_id[task.id]), now) or timeout)
+        for each in (task, rows[task.id]):  # a task of a bulk request is no row of the ORM
+            each.timeout = each.default_timeout = timeout
 
 
 def _find(session: Session, keys: Sequence[str]) -> awaited.Tasks:
@@ -78,7 +96,7 @@ def _find(session: Session, keys: Sequence[str]) -> awaited.Tasks:
 
 def _call_errors(args: Sequence[Any], kwargs: Mapping[str, Any], found: awaited.Tasks, scope: Scope) -> Iterator[str]:
     keys = awaited.keys_of(kwargs)
-    if args or len(kwargs) > 1 or not keys:
+    if args or kwargs.keys() - {"tasks", "ahead"} or not keys:
         yield awaited.INVALID
     for key in keys:
         if key in found.by_key and not found.get(key, scope):
@@ -140,9 +158,4 @@ def warnings(session: Session, tasks: Sequence[Any]) -> dict[UUID, list[str]]:
         return {}
     found = _find(session, [key for task in waits for key in awaited.keys_of(task.kwargs)])
     scope = Scope.of_actor(actors.current(session))
-    result: dict[UUID, list[str]] = {}
-    for task in waits:
-        result[task.id] = [each.text for each in wait_obstacles.of_call(task.kwargs, found, scope)]
-        if task.timeout == timedelta(seconds=DEFAULT_TIMEOUT):
-            result[task.id].append(DEFAULT_TIMEOUT_WARNING)
-    return result
+    return {task.id: [each.text for each in wait_obstacles.of_call(task.kwargs, found, scope)] for task in waits}

@@ -12,7 +12,7 @@ from uuid import UUID
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import db, errors, queries, redaction, schemas
+from app import db, errors, queries, redaction, schemas, shards
 from app.broker.apps.deferred_calls import DeferredCall
 from app.db import run_conditions
 from app.dispatch import planning
@@ -20,6 +20,7 @@ from app.enums import OPEN, TaskState, Wait
 from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Calendar, Limit, Run, Task
+from app.runs import last_successes
 from app.schedules import history
 from app.tasks import chains, columns
 from app.tasks.calendars import calendars
@@ -58,6 +59,7 @@ class Batch:
     """The tasks whose runs `punctual restore --hold` holds."""
     outcomes: Mapping[UUID, Sequence[Any]]
     """The outcomes that paused followers have not run yet."""
+    last_successes: Mapping[UUID, Line]
 
 
 def importable(session: Session, tasks: Sequence[Task]) -> list[Task]:
@@ -87,6 +89,7 @@ def read_batch(session: Session, tasks: Sequence[Task]) -> Batch:
         unfinished=set(session.scalars(unfinished)),
         held=set(session.scalars(held)),
         outcomes=outcomes.read(session, tasks),
+        last_successes=shards.ask_by_task(session, [task.id for task in tasks], last_successes.export),
     )
 
 
@@ -120,6 +123,8 @@ def _with_state(batch: Batch, task: Task, definition: Line) -> Iterator[Line]:
     carried = outcomes.dump(task, waiting)
     if carried:
         line["origin"]["outcomes"] = carried
+    if task.id in batch.last_successes:
+        line["origin"]["last_success"] = batch.last_successes[task.id]
     yield line
     if task.id in batch.unfinished:
         yield _omitted(task, OPEN_RUN)

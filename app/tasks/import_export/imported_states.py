@@ -16,6 +16,7 @@ from app.enums import IN_USE, DisabledReason, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
 from app.monitoring import nodes, releases
+from app.runs import last_successes
 from app.schedules import history, policies
 from app.schedules.calendars import working_days
 from app.tasks import chains, columns, lifecycle, sent_back
@@ -76,6 +77,8 @@ def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Crea
         if outcomes.of_item(items[index]) and not _is_trusted(session, items[index]):
             warnings.setdefault(task.name, []).append(OUTCOMES_WARNING)
     lifecycle.insert_all(session, now, tasks, [task.name for task in tasks.values() if task.state in IN_USE])
+    successes = {task.id: items[index].get("origin", {}).get("last_success") for index, task in tasks.items()}
+    last_successes.store(session, {task_id: success for task_id, success in successes.items() if success})
     paused = {task.id: items[index] for index, task in tasks.items() if _stays_paused(items[index], task)}
     _pause(session, now, paused)
     if disabled := [task.id for index, task in tasks.items() if items[index].get("disabled")]:

@@ -10,6 +10,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db, errors
+from app.db import run_conditions
 from app.dispatch import followers, from_end, planning, positions, wakeup
 from app.enums import Catchup, Reason, Trigger
 from app.models import Run, Task
@@ -200,7 +201,7 @@ def _send(session: Session, runs: Sequence[transitions.NewRun]) -> None:
 
 # A run without a handover belongs to an earlier predecessor. 0.4.0 did not store the end of a pause, but the present
 # one began after the last scheduled run.
-PAUSED_OUTCOMES = """
+PAUSED_OUTCOMES = f"""
     SELECT scheduled_for, due_at, planned_for, reason, skipped_by, caused_by, handover
     FROM runs
     WHERE task_id = tasks.id AND state = 'skipped' AND reason IN ('paused', 'by_user') AND handover IS NOT NULL
@@ -208,13 +209,14 @@ PAUSED_OUTCOMES = """
             due_at > tasks.resumed_at,
             due_at >= (
                 SELECT due_at FROM runs
-                WHERE task_id = tasks.id AND tasks.run_count > 0 AND trigger = 'schedule' AND state <> 'skipped'
+                WHERE task_id = tasks.id AND tasks.run_count > 0 AND trigger = 'schedule'
+                    AND (state <> 'skipped' OR {run_conditions.IS_DONE})
                 ORDER BY scheduled_for DESC LIMIT 1
             ),
             true
         )
     ORDER BY scheduled_for DESC
-"""
+"""  # noqa: S608 - a constant
 """A subquery for a row of `tasks`: the runs of that follower that its present pause or a person has skipped."""
 
 _FIND_PAUSED_OUTCOMES = text(f"""

@@ -17,7 +17,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from punctual import context, exceptions
-from punctual.execution import endings, results, tracebacks
+from punctual.execution import endings, excerpts, results, tracebacks
 from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, clear, logs
 from punctual.execution.own_python.stopping import Stop
 from punctual.types import Json
@@ -60,11 +60,12 @@ def main(folder_name: str) -> None:
                 text = results.encode(_call(function, request, stop, cleanup))
             finally:
                 stop.may_raise = False  # inside of the outer `try`, because the exception may come just before
-            outcome = {"result": text[:MAX_TEXT], "size": len(text)}
+            outcome: Json = {"result": text[:MAX_TEXT], "size": len(text)}
         except BaseException as exc:
             if os.getpid() != pid:  # a fork of the function exits in its own way
                 raise
-            outcome = _failure(exc)
+            skip = exceptions.find_skip(exc)
+            outcome = {"skip": results.to_text(skip, str)[:MAX_TEXT]} if skip else _failure(exc)
         if os.getpid() != pid:
             return
         outcome["is_interrupted"] = stop.is_requested
@@ -81,7 +82,11 @@ def main(folder_name: str) -> None:
 def join_run(folder_name: str) -> None:
     """Make `current_run` work in this process, until its exit."""
     if fields := json.loads(Path(folder_name, RUN).read_bytes()):
-        _lifetime.enter_context(context.running(_current_run(fields, fields.pop("zone"))))
+        zone = fields.pop("zone")
+        has_read = "last_success" in fields
+        success = _last_success(fields.pop("last_success", None), fields["task_name"], zone)
+        run = _current_run(fields, zone)
+        _lifetime.enter_context(context.running(run, last_success=success if has_read else _refuse_last_success))
 
 
 def _prefer_own_programs(worker_bin: str) -> None:
@@ -96,13 +101,29 @@ def _prefer_own_programs(worker_bin: str) -> None:
 
 def _current_run(fields: Json, zone: str) -> context.CurrentRun:
     for name in ("scheduled_for", "planned_for"):
-        fields[name] = datetime.fromisoformat(fields[name])
-        with suppress(KeyError):  # this Python may lack the zone, or have other rules. The worker's offset counts.
-            local = fields[name].astimezone(ZoneInfo(zone))
-            if local.utcoffset() == fields[name].utcoffset():
-                fields[name] = local
+        fields[name] = _local_time(fields[name], zone)
     fields["caused_by"] = context.decode_cause(fields["caused_by"])
     return context.CurrentRun(**fields)
+
+
+def _last_success(fields: Json | None, task_name: str, zone: str) -> context.LastSuccess | None:
+    if fields is None:
+        return None
+    times = {name: _local_time(fields[name], zone) for name in ("planned_for", "started_at")}
+    return context.LastSuccess(id=fields["id"], result=excerpts.mark(fields["result"], task_name), **times)
+
+
+def _refuse_last_success(_run: context.CurrentRun) -> None:
+    raise RuntimeError("The worker could not read last_success at the start of this run. Retry the run.")
+
+
+def _local_time(text: str, zone: str) -> datetime:
+    time = datetime.fromisoformat(text)
+    with suppress(KeyError):  # this Python may lack the zone, or have other rules. The worker's offset counts.
+        local = time.astimezone(ZoneInfo(zone))
+        if local.utcoffset() == time.utcoffset():
+            return local
+    return time
 
 
 def _import(request: Json) -> Callable[..., Any]:

@@ -1,7 +1,6 @@
 """`upstream.wait` in the command line, task files and the decorator."""
 
 import json
-import shlex
 
 import pytest
 from support.chains import after
@@ -39,9 +38,9 @@ def _offered(register):
 
 
 def test_one_command_sets_up_a_join_and_another_changes_its_tasks(ask, punctual):
-    created = punctual("tasks", "create", "--name", "ready", "--wait-for", "import", "--wait-for", "rates")
-    assert "the default timeout" in created.output
+    punctual("tasks", "create", "--name", "ready", "--wait-for", "import", "--wait-for", "rates")
     ready = ask("tasks", "show", "ready")
+    assert ready["timeout"] == 7200
     assert (ready["target"], ready["kwargs"]) == ("upstream.wait", {"tasks": ["import", "rates"]})
     assert ready["schedule"] == after("import")
     rates = ask("tasks", "show", "rates")["id"]
@@ -108,9 +107,7 @@ def test_the_join_of_the_guide_is_applied_without_warnings_and_a_run_names_its_d
     assert "note: If this run succeeds, its downstream tasks run too: inputs-ready, report." in started.stderr
     assert "downstream_tasks" not in started.stdout
     moved = punctual("tasks", "change", "rates", "--cron", "30 4 * * *", "--timezone", "Europe/Berlin")
-    repair = shlex.split(moved.stderr.split("`")[1])
-    assert " ".join(repair) in guide
-    assert "warning" not in punctual(*repair[1:]).stderr
+    assert "warning" not in moved.stderr
 
 
 @pytest.mark.thorough
@@ -118,3 +115,8 @@ def test_deleting_an_awaited_task_warns(punctual):
     punctual("tasks", "create", "--name", "ready", "--wait-for", "rates", "--manual")
     assert "warning" not in punctual("tasks", "delete", "import").stderr
     assert "warning: ready still waits for rates, so it will fail." in punctual("tasks", "delete", "rates").stderr
+
+
+def test_a_change_of_its_tasks_keeps_how_far_a_wait_looks_ahead(ask):
+    ask("tasks", "create", "--name", "ready", "--wait-for", "import", "--kwargs", '{"ahead": "9h"}')
+    assert ask("tasks", "change", "ready", "--wait-for", "rates")["kwargs"] == {"tasks": ["rates"], "ahead": "9h"}

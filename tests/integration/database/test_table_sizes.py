@@ -22,6 +22,7 @@ NOT_AGED = {
     "calendars": "clients delete them",
     "due_followers": "a beat replaces each row with a run",
     "due_reports": "a beat deletes each row within a minute, see test_rules_of_run_reports.py",
+    "last_successes": "a row is deleted with that of its task, see test_rules_of_last_successes.py",
     "outgoing_outcomes": "a beat delivers each row to another shard",
     "followed_tasks": "a beat deletes a row when its followers are gone, see tests/integration/shards",
     "shard_membership": "has one row at most",

@@ -35,7 +35,10 @@ def test_the_empty_form_stays_folded_after_a_preview(browser, send):
         ({}, []),
         ({"target": "shell.run", "kwargs": {"argv": ["df"]}, "schedule": {"type": "now"}}, []),
         ({"kwargs": {"url": URL, "body": "a"}}, ["Headers, body, placeholders"]),
-        ({"target": "shell.run", "kwargs": {"argv": ["df"], "cwd": "/"}}, ["Variables, folder, placeholders"]),
+        (
+            {"target": "shell.run", "kwargs": {"argv": ["df"], "cwd": "/"}},
+            ["Variables, folder, exit codes, placeholders"],
+        ),
         ({"schedule": {"type": "cron", "expression": "0 9 * * *", "also": ["5 8 * * *"]}}, ["More cron lines"]),
         ({"retry": {"jitter": False}, "priority": 7}, ["If it fails", "More"]),
         ({"timeout": 7, "notify": {"on": ["failed"]}}, ["If it fails", "Notify"]),
@@ -114,3 +117,13 @@ def test_the_form_shows_keeps_and_removes_keep_daemons(browser, client, register
     del values["keep_daemons"]
     browser.post(f"{path}/edit", data=values)
     assert "keep_daemons" not in client.get(f"/api/v1{path}").json["kwargs"]
+
+
+def test_the_form_shows_and_changes_the_exit_codes_of_a_command(browser, client, register):
+    kwargs = {"argv": ["rsync"], "expect": [0, 24], "skip_on": [3]}
+    path = f"/tasks/{register(target='shell.run', kwargs=kwargs)['id']}"
+    assert "It must exit with code 0 or 24 within" in browser.get(path).text
+    values = form_values_of(browser.get(f"{path}/edit").text) | {"save": "yes"}
+    assert (values["success_codes"], values["skip_codes"]) == ("0, 24", "3")
+    browser.post(f"{path}/edit", data=values | {"skip_codes": "1 2"})
+    assert client.get(f"/api/v1{path}").json["kwargs"] == kwargs | {"skip_on": [1, 2]}

@@ -157,6 +157,7 @@ def test_an_hourly_input_shows_the_run_that_the_daily_wait_accepts(system, brows
 @thorough
 def test_yesterdays_run_is_marked_and_a_later_edit_does_not_rewrite_it(system, browser):
     tasks = join(system, rates=daily(system, 2 * HOUR + 1800))
+    system.patch(f"/tasks/{tasks['ready']['id']}", kwargs=tasks["ready"]["kwargs"] | {"ahead": 0})
     live_through(system, 2 * HOUR + 1, 2 * HOUR + 1800, DAY + 2 * HOUR + 1)
     assert grid(browser, tasks["report"])["rates"][1] == "succeeded: 23 h earlier"
     act(system, tasks["rates"], "run")
@@ -330,15 +331,6 @@ def test_thirty_tasks_are_shown_and_the_rest_is_linked_with_no_further_statement
     assert rows["copy 0"] == ["not_due: not created yet", "not_due: not created yet", PLANNED]
     rest = page(browser, f"/tasks/{tasks['report']['id']}/pipeline").partition("94 more tasks")[2]
     assert rest.partition("</details>")[0].count("<a href") == 94
-
-
-@thorough
-def test_the_hints_of_a_one_time_task_read_no_waits(system):
-    def count(schedule):
-        return count_statements(lambda: system.create(schedule=schedule))
-
-    join(system)
-    assert count({"type": "once", "in": HOUR}) < count(daily(system, HOUR))
 
 
 @thorough

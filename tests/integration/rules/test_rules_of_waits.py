@@ -400,17 +400,10 @@ def test_a_renamed_deleted_or_ended_task_is_an_obstacle_and_fails_the_wait(syste
     obstacles.wait_for(system, ready)
 
 
-def test_saving_warns_of_a_missing_task_the_default_timeout_and_a_task_that_is_due_later(system):
+def test_saving_warns_of_a_missing_task(system):
     job(system, "import", daily(system, HOUR))
-    job(system, "rates", daily(system, 2 * HOUR))
-    job(system, "often", daily(system, HOUR + 1, every=60))
-    named = {"tasks": ["import", "rates", "often", "typo"]}
-    ready = system.create(name="ready", target=WAIT, kwargs=named, schedule=after("import"))
-    assert [warning.split(".")[0] for warning in ready["warnings"]] == [
-        "There is no task 'typo' to wait for",
-        "It fails after waiting for 5 minutes, the default timeout",
-        "rates is due after ready, so its previous run counts, such as yesterday's",
-    ]
+    ready = system.create(name="ready", target=WAIT, kwargs={"tasks": ["import", "typo"]}, schedule=after("import"))
+    assert [warning.split(".")[0] for warning in ready["warnings"]] == ["There is no task 'typo' to wait for"]
 
 
 @thorough

@@ -11,6 +11,7 @@ from deploy import backup, restore
 
 TEXT = "{{planned_for:%Y}} {{url:planned_for:%m}} {{literal:planned_for}}"
 SHIFTED = "{{scheduled_for-1d:%Y-%m-%d}} {{url:planned_for+1mo}} {{literal:scheduled_for-1d}}"
+LAST = "{{last_success.planned_for-1d:%d}} {{url:last_success.result.a_b}} {{literal:last_success.result}}"
 
 
 @pytest.mark.slow
@@ -21,6 +22,7 @@ SHIFTED = "{{scheduled_for-1d:%Y-%m-%d}} {{url:planned_for+1mo}} {{literal:sched
         ("e651ec8", "0117", TEXT + "{{attempt}}", TEXT + "1"),
         ("e651ec8", "0124", TEXT, "2000 01 {{planned_for}}"),
         ("e651ec8", "0124", SHIFTED, SHIFTED),
+        ("e651ec8", "0151", LAST, LAST),
     ],
 )
 def test_a_stored_call_sends_the_same_after_an_upgrade(template, release, revision, stored, sent):

@@ -19,6 +19,7 @@ from support import pythons
 from support.stores import fetched
 
 import punctual
+from app import errors
 from app.enums import Reason
 from app.messages import RunReference
 from app.runs.output import split_by_mark
@@ -449,3 +450,27 @@ def test_the_error_of_a_command_names_an_exception_above_its_last_line(capsys, p
     last_line = capsys.readouterr().err.rstrip().rpartition("\n")[2]
     named = f" [{exception}]" if exception else ""
     assert str(failure.value) == f"{last_line}{named} ({argv[0]} ended with code 1)"
+
+
+def test_a_function_reads_the_last_success_and_skips(project):
+    last = punctual.LastSuccess(id="0", planned_for=RUN.planned_for, started_at=RUN.planned_for, result={"rows": 3})
+    code = """
+        def job():
+            last = punctual.current_run().last_success
+            raise punctual.Skip(f"{last.result['rows']} rows at {last.planned_for:%H %Z}")
+    """
+    with punctual.running(dataclasses.replace(RUN), last_success=last):
+        outcome = project.call(code, run=punctual.current_run())
+    assert (outcome.is_skip, outcome.result) == (True, '"3 rows at 03 CET"')
+
+
+@pytest.mark.thorough
+def test_only_a_function_that_reads_the_last_success_fails_without_the_database(project):
+    def read(_run):
+        raise errors.Unavailable
+
+    with punctual.running(dataclasses.replace(RUN), last_success=read):
+        run = punctual.current_run()
+        assert project.result("def job(): return 1", run=run) == 1
+        outcome = project.call("def job(): return punctual.current_run().last_success", run=run)
+    assert "could not read last_success" in outcome.error["message"]

@@ -21,9 +21,16 @@ METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
 
 FIELDS = {
     "url": {"url": "url", "method": "method", "headers": "headers", "json": "body", "body": "body", "expect": "expect"},
-    "command": {"argv": "command", "env": "env", "cwd": "cwd", "keep_daemons": "keep_daemons"},
+    "command": {
+        "argv": "command",
+        "env": "env",
+        "cwd": "cwd",
+        "keep_daemons": "keep_daemons",
+        "expect": "success_codes",
+        "skip_on": "skip_codes",
+    },
     "function": {"argv": "python", "env": "function_env", "cwd": "function_cwd", "call": "function"},
-    "wait": {"tasks": "wait"},
+    "wait": {"tasks": "wait", "ahead": "ahead"},
 }
 """The form field of each argument."""
 
@@ -61,6 +68,7 @@ def _without_defaults(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         ("headers", {}),
         ("env", {}),
         ("expect", []),
+        ("skip_on", []),
         ("cwd", ""),
         ("keep_daemons", False),
         ("body", ""),
@@ -112,7 +120,15 @@ def _command(texts: Texts) -> dict[str, Any]:
     except ValueError as exc:
         raise errors.Invalid(errors={"command": [f"{exc}."]}) from exc
     env = _pairs(texts["env"], "=", "env", "LANG=C")
-    return {"argv": argv, "env": env, "cwd": texts["cwd"], "keep_daemons": texts["keep_daemons"]}
+    codes = {"expect": _exit_codes(texts, "success_codes"), "skip_on": _exit_codes(texts, "skip_codes")}
+    return {"argv": argv, "env": env, "cwd": texts["cwd"], "keep_daemons": texts["keep_daemons"]} | codes
+
+
+def _exit_codes(texts: Texts, field: str) -> list[int]:
+    codes = texts[field].replace(",", " ").split()
+    if not all(re.fullmatch("[0-9]{1,3}", code) for code in codes):
+        raise errors.Invalid(errors={field: ["Must be exit codes such as 0, 24."]})
+    return [int(code) for code in codes]
 
 
 def _expansion(command: str) -> re.Match[str] | None:
@@ -150,6 +166,8 @@ def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         "env": _variable_lines(kwargs),
         "cwd": kwargs.get("cwd") or "",
         "keep_daemons": bool(kwargs.get("keep_daemons")),
+        "success_codes": ", ".join(map(str, kwargs.get("expect") or ())),
+        "skip_codes": ", ".join(map(str, kwargs.get("skip_on") or ())),
     }
 
 
@@ -202,11 +220,12 @@ def _wait(texts: Texts) -> dict[str, Any]:
     names = [line.strip() for line in texts["wait"].splitlines() if line.strip()]
     if not names:
         raise errors.Invalid(errors={"wait": ["Choose at least one task."]})
-    return {"tasks": names}
+    ahead = texts["ahead"]
+    return {"tasks": names, "ahead": int(ahead) if re.fullmatch("[0-9]{1,9}", ahead) else ahead or None}
 
 
 def _wait_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    return {"wait": "\n".join(kwargs["tasks"])}
+    return {"wait": "\n".join(kwargs["tasks"]), "ahead": str(kwargs.get("ahead", ""))}
 
 
 def _pairs(text: str, separator: str, field: str, example: str) -> dict[str, str | None]:

@@ -7,7 +7,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, shards
 from app.enums import Overlap
-from app.upstream import awaited
+from app.upstream import awaited, times
 from punctual import schedule_types
 from web.access import auth
 from web.ui.tasks import forms
@@ -34,5 +34,4 @@ def _chain_recurs(found: awaited.Tasks, task: Any | None) -> bool:
     scope = awaited.Scope.of_actor(auth.actor())
     if task is None or not all(map(scope.includes, found.chain_of(task))):
         return False
-    schedule_type = schedule_types.of(found.first_of(task).schedule)
-    return schedule_type.is_recurring and not schedule_type.has_upstream
+    return times.recurs(found.first_of(task))

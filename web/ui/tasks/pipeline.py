@@ -16,7 +16,7 @@ from app.schedules import timezones
 from app.tasks.checks import consequences
 from app.upstream import graph as graphs
 from app.upstream import grid as grids
-from app.upstream import order, periods, reasons, timed_out
+from app.upstream import reasons, timed_out, times
 from app.upstream.graph import Graph
 from app.upstream.reasons import Gap
 from web.access import auth
@@ -70,13 +70,13 @@ def show_pipeline(task_id: UUID) -> flask.Response:
         graph=graph,
         rows=[(row, cells) for row, *cells in zip(rows, *_by_column(grid), strict=True)],
         headings=_headings([column.start for column in grid.columns]),
+        name_time=lambda time: ", ".join(_headings([time])[0][1:]),
         now=now,
         others=others[:MAX_LINKED],
         has_more=len(others) > MAX_LINKED,
         health=health,
         marks=MARKS,
         timed_out=timed_out.in_grid(grid)[-MAX_OFFERS:],
-        findings=list(filter(None, (order.find(graph, row, now) for row in rows))),
     )
 
 
@@ -111,8 +111,8 @@ def _origin(grid: grids.Grid, cell: grids.Cell, start: datetime, tolerance: time
     """Point out a run that is not the plain one of its column."""
     if cell.state == RunState.SKIPPED:
         return str(cell.run.reason or "").replace("_", " ")
-    if periods.is_manual(cell.run.scheduled_for) and cell.run.scheduled_for != start:
-        if periods.is_repeat(cell.run):
+    if times.is_manual(cell.run.scheduled_for) and cell.run.scheduled_for != start:
+        if times.is_repeat(cell.run):
             return "repeat"
         return "other arguments" if cell.run.scheduled_for in grid.trials else "manual"
     offset = (cell.time or start) - start

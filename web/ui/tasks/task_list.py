@@ -94,9 +94,7 @@ def all_tasks() -> flask.Response:
     total = counts.get(chosen.get("health", ""), unfinished if chosen["hide_finished"] else sum(counts.values()))
     if chosen.get("cannot_run"):
         total = blocked
-    statuses = {
-        task.id: wording.status(task, health[task.id], outcomes[task.id].states, outages) for task in task_page.items
-    }
+    statuses = {task.id: wording.status(task, health[task.id], outcomes[task.id], outages) for task in task_page.items}
     labels = [set(task.labels.items()) for task in task_page.items]
     return page(
         "tasks",

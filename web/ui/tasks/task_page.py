@@ -79,7 +79,9 @@ def show_task(task_id: UUID) -> flask.Response:
         if schedule_types.of(task.schedule).is_on_demand:  # every run opens its dialog, and screens get shared
             arguments = redaction.mask_fields(arguments)
         form = run_dialog.fill(session, task.target, **arguments)
-    zone, states = rendering.zone().key, [run.state for run in reversed(runs)]
+    zone = rendering.zone().key
+    left_out = sum(run.state == RunState.SKIPPED and not run.had_nothing_to_do for run in runs)
+    last_runs = queries.Outcomes([run.state for run in reversed(runs)], None, left_out)
     return page(
         "task",
         task=task,
@@ -87,7 +89,8 @@ def show_task(task_id: UUID) -> flask.Response:
         runs=runs,
         failed=failed,
         outages=outages,
-        condition=wording.status(task, detail.health, states, outages) if detail and detail.health else task.state,
+        condition=wording.status(task, detail.health, last_runs, outages) if detail and detail.health else task.state,
+        left_out=left_out,
         lines=lines,
         repeats=_repeats(runs),
         slow=slow,

@@ -13,7 +13,7 @@ from app.arguments import placeholders
 from app.enums import Health, RunState
 from app.messages import COMMAND, UPSTREAM_WAIT
 from app.models import Task, TaskLike
-from app.queries import TaskHealth
+from app.queries import Outcomes, TaskHealth
 from app.settings import load as load_settings
 from app.tasks.checks import losses
 from app.tasks.system.problem import Problem
@@ -202,10 +202,14 @@ def _failure(task: Task) -> str:
     expect = task.kwargs.get("expect")
     statuses = " or ".join(map(str, expect)) if expect and isinstance(expect, list) else "2xx"
     duty = f"respond with {statuses}" if task.target == REQUEST else "finish"
+    if task.target == COMMAND and expect:
+        duty = f"exit with code {statuses}"
+    skip_on = task.kwargs.get("skip_on") if task.target == COMMAND else None
     single = "Retries only if the function asks for it." if task.celery_retries else "No retry."
     sentences = [
         f"{task.max_attempts} attempts, {waits}." if task.max_attempts > 1 else single,
         f"It must {duty} within {filters.duration(time_limit(task))}.",
+        skip_on and isinstance(skip_on, list) and f"Code {' or '.join(map(str, skip_on))} means nothing to do.",
         _interruption(task),
         task.pause_after_failures and f"Pauses after {filters.count(task.pause_after_failures, 'failure')} in a row.",
     ]
@@ -301,17 +305,18 @@ def health_status(health: TaskHealth) -> str:
     return health.status
 
 
-def status(task: Task, task_health: TaskHealth, states: Sequence[str], outages: Sequence[Problem]) -> str:
-    """Return the status on the pages, given the states of the last runs."""
-    health = health_status(task_health)
+def status(task: Task, task_health: TaskHealth, last_runs: Outcomes, outages: Sequence[Problem]) -> str:
+    """Return the status on the pages."""
+    health, states = health_status(task_health), last_runs.states
     if health != Health.HEALTHY:
         return health
     if task.limit and set(states[-3:]) == {RunState.PENDING}:
         return "waiting"
-    if states.count(RunState.SKIPPED) >= max(MIN_SKIPPED, len(states) / 3):
+    if last_runs.left_out >= max(MIN_SKIPPED, len(states) / 3):
         return "skipping"
     if any(outage.stops(task) for outage in outages):
         health = "stopped"
     if not schedule_types.of(task.schedule).has_slots:  # it may wait for longer than its runs are kept
         return health
-    return health if {RunState.SUCCEEDED, RunState.FAILED}.intersection(states) or task.run_count > 1 else "new"
+    executed = sum(map(states.count, (RunState.SUCCEEDED, RunState.FAILED, RunState.SKIPPED))) - last_runs.left_out
+    return health if executed or task.run_count > 1 else "new"

@@ -123,7 +123,8 @@ def _short_task(task: Json) -> Json:
     if not schedule_types.of(task["schedule"]).is_one_time:
         defaults = defaults | {"catchup.window": DEFAULT_WINDOW}
     if task["target"] in _time_limits.WITHOUT_OPTIONS:
-        defaults = defaults | {"timeout": _time_limits.DEFAULT_TIMEOUT}
+        # the default of a wait depends on its chain
+        defaults = defaults | {"timeout": None if task["target"] == "upstream.wait" else _time_limits.DEFAULT_TIMEOUT}
     elif not defaults["retry.celery_retries"]:  # a new task without `max_attempts` would get them
         defaults = defaults | {"retry.max_attempts": None}
     # the database sorts the keys by their length

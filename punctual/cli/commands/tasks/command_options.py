@@ -1,4 +1,4 @@
-"""The options --call, --cwd and --env, which stand for arguments of `shell.run`."""
+"""The options --call, --cwd, --env, --expect and --skip-on, which stand for arguments of `shell.run`."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -22,7 +22,22 @@ NO_PROGRAM = {
     "call": "--call needs a Python after two dashes: --call app.jobs:nightly --cwd /srv/shop -- .venv/bin/python",
     "cwd": "--cwd needs a command, or the Python of --call, after two dashes.",
     "env": "--env needs a command, or the Python of --call, after two dashes.",
+    "expect": "--expect needs a command after two dashes. For the statuses of a URL, put expect into --kwargs.",
+    "skip_on": "--skip-on needs a command after two dashes. In a function, raise punctual.Skip.",
 }
+
+EXPECT_HELP = "The exit codes with which a command succeeds, such as 0,24. Default: 0."
+
+SKIP_HELP = "The exit codes with which a command has nothing to do, so that its run is skipped. `none` removes them."
+
+
+def _exit_codes(_context: click.Context, _parameter: click.Parameter, text: str | None) -> list[int] | None:
+    if text is None:
+        return None
+    words = [] if text == "none" else text.replace(",", " ").split()
+    if not all(word.isdecimal() for word in words):
+        raise click.BadParameter(f"{text!r} is no list of exit codes, such as 0,24.")
+    return [int(word) for word in words]
 
 
 def add_all(function: Function) -> Function:
@@ -37,6 +52,8 @@ def add_all(function: Function) -> Function:
                 metavar="NAME=VALUE",
                 help="An environment variable of a command or call. Can be repeated.",
             ),
+            click.option("--expect", metavar="CODES", callback=_exit_codes, help=EXPECT_HELP),
+            click.option("--skip-on", metavar="CODES", callback=_exit_codes, help=SKIP_HELP),
         )
     ):
         function = option(function)
@@ -64,7 +81,7 @@ def arguments(options: Json) -> Json:
         given["cwd"] = options["cwd"]
     if options.get("env"):
         given["env"] = dict(options["env"])
-    return given
+    return given | {name: options[name] for name in ("expect", "skip_on") if options.get(name) is not None}
 
 
 def merged(options: Json, task: Mapping[str, Any]) -> Json:
@@ -73,7 +90,8 @@ def merged(options: Json, task: Mapping[str, Any]) -> Json:
     if words := command(options):
         given["argv"] = words
     if task["target"] != "shell.run":
-        raise click.UsageError("A command, --call, --cwd and --env need a task with the target shell.run.")
+        names = ["a command" if name == "argv" else f"--{name.replace('_', '-')}" for name in given]
+        raise click.UsageError(f"Only a task with the target shell.run takes {' and '.join(names)}.")
     if not isinstance(task["args"], list) or not isinstance(task["kwargs"], dict):
         raise click.UsageError("`args` must be a JSON array, and `kwargs` a JSON object.")
     kwargs = dict(zip(POSITIONS, task["args"], strict=False)) | task["kwargs"]

@@ -32,7 +32,7 @@ UNCHANGED_OPTIONS = (
     "ends_at",
 )
 
-PARTIAL_OPTIONS = ("url", "labels", "removed_labels", "call", "cwd", "env", "command")
+PARTIAL_OPTIONS = ("url", "labels", "removed_labels", "call", "cwd", "env", "command", "wait_for")
 """The options of `change` for a part of a field that the API replaces as a whole."""
 
 HELP_SECTIONS = {
@@ -123,7 +123,7 @@ def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Ma
         click.echo(f"warning: --set {name} replaces the value of another option.", err=True)
     fields = file_fields | option_fields | set_fields
     if options["wait_for"]:
-        fields = _with_wait(fields, options)
+        fields = _with_wait(fields, options, present)
     _set_parts(fields, options)
     if options["attempts"]:
         if "retry.max_attempts" in dict(options["fields"]):
@@ -140,12 +140,14 @@ def _unchanged_fields(options: Json) -> Json:
     return {name: options[name] for name in UNCHANGED_OPTIONS if options[name] is not None and name not in of_function}
 
 
-def _with_wait(fields: Json, options: Json) -> Json:
+def _with_wait(fields: Json, options: Json, present: Mapping[str, Any]) -> Json:
     if options["url"] or options.get("command") or fields.get("target", "upstream.wait") != "upstream.wait":
         raise click.UsageError(
             "A task with --wait-for only waits, so it takes no other target, URL or command."
             " Put the job into a second task, with --after and the name of the waiting task."
         )
+    if "kwargs" not in fields and present.get("target") == "upstream.wait" and "ahead" in present["kwargs"]:
+        fields = fields | {"kwargs": {"ahead": present["kwargs"]["ahead"]}}
     return {"args": []} | _with_argument(fields, "--wait-for", "upstream.wait", "tasks", list(options["wait_for"]))
 
 
@@ -174,7 +176,7 @@ def with_call(fields: Json, options: Json) -> Json:
     for name, value in command_options.arguments(options).items():
         if fields.get("target") != "shell.run":
             raise click.UsageError(command_options.NO_PROGRAM[name])
-        fields = _with_argument(fields, f"--{name}", "shell.run", name, value)
+        fields = _with_argument(fields, f"--{name.replace('_', '-')}", "shell.run", name, value)
     return fields
 
 
@@ -221,7 +223,7 @@ def needs_present(options: Json) -> bool:
 
 
 def _changes_part(options: Json) -> bool:
-    return any(options[name] for name in PARTIAL_OPTIONS)
+    return any(options[name] for name in PARTIAL_OPTIONS) or bool(command_options.arguments(options))
 
 
 def copies_present(options: Json, changes: Json, present: Mapping[str, Any]) -> bool:
