@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import cache
+from functools import cache, partial
 
 from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
@@ -21,6 +21,7 @@ from app.monitoring import capacities, nodes, offers, releases
 from app.monitoring.bottlenecks import Capacity
 from app.queries import pagination
 from app.queries.pagination import Order, Page
+from app.shards import layout, sessions
 
 OWN_QUEUES = (DEFAULT_QUEUE, CALLS_QUEUE, DEAD_LETTERS)
 
@@ -197,7 +198,17 @@ def audit(
         query = query.where(AuditEntry.at >= since)
     if until:
         query = query.where(AuditEntry.at < until + timedelta(milliseconds=1))  # for rounded times, see `runs`
-    return pagination.page(session, query, audit_order(), AuditEntry.id, limit, after)
+    order, actor = audit_order(), actors.current(session)
+    # after a split, the task of an entry may be in another shard
+    if not shards.others() or (actor and actor.is_restricted):
+        return pagination.page(session, query, order, AuditEntry.id, limit, after)
+    # through the views of all shards, PostgreSQL would sort all entries of a shard for one page
+    pages = []
+    for shard in sorted([shards.current(), *shards.others()]):
+        own = query.where(AuditEntry.id >= shard << layout.AUDIT_ID_BITS)  # a split has copied the earlier entries
+        read = partial(pagination.page, query=own, order=order, key=AuditEntry.id, limit=limit, after=after)
+        pages.append(sessions.ask_in(session, shard, read))
+    return pagination.merge(pages, order, limit)
 
 
 def audit_order() -> Order:

@@ -215,3 +215,25 @@ def test_each_shard_finds_its_own_last_finished_tasks(system, app):
         line = page.partition("Last finished:")[2].partition("</p>")[0]
         assert set(re.findall(r">([^<]+)</a>", line)) == expected
     assert scopes == {False}
+
+
+@pytest.mark.parametrize("path", ["/runs", "/audit"])
+def test_a_list_of_a_large_table_takes_one_page_from_each_shard(system, app, path):
+    populate(system, app)
+    whole = [item["id"] for item in system.get(path, limit=100)["items"]]
+    search_paths = []
+
+    def note(connection, cursor, statement, *_):
+        if READS_TASKS.search(statement):
+            search_paths.append(cursor.connection.execute("SHOW search_path").fetchone()[0])
+
+    event.listen(Engine, "before_cursor_execute", note)
+    try:
+        pages = [system.get(path, limit=3)]
+        while pages[-1]["next"]:
+            pages.append(system.get(path, limit=3, after=pages[-1]["next"]))
+    finally:
+        event.remove(Engine, "before_cursor_execute", note)
+    assert [item["id"] for page in pages for item in page["items"]] == whole
+    assert len(pages) > 2
+    assert not [each for each in search_paths if "punctual_everywhere" in each]
