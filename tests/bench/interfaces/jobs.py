@@ -4,6 +4,15 @@ import time
 
 from celery import shared_task
 
+import punctual
+
+
+@shared_task(name="poll")
+def poll():
+    if punctual.current_run().last_success:
+        raise punctual.Skip("no new files")
+    return {"seen": ["orders.csv"]}
+
 
 @shared_task(name="work")
 def work(customer=None, day=None):

@@ -30,6 +30,8 @@ GROUPS = {
     "failures": Group("failures:thousand"),
     "alerts": Group("failures:alerts"),
     "pipelines": Group("pipelines:shapes"),
+    "polls": Group("pipelines:polls"),
+    "repairs": Group("pipelines:repairs"),
     "operating": Group("system:operating"),
     "restart": Group("system:restart"),
     "longest-chain": Group("pipelines:longest_chain", is_largest_only=True),

@@ -1,10 +1,11 @@
 """Large pipelines."""
 
+import time
 from collections.abc import Callable, Sequence
 
 from app.tasks import bulk, chains
 from app.upstream import awaited
-from bench import scale
+from bench import environment, scale
 from bench.interfaces import population
 from bench.interfaces.bench import Bench, unique
 from bench.interfaces.features import system
@@ -68,6 +69,49 @@ def shapes(bench: Bench) -> None:
         bench.rest("pause the first task", f"/tasks/{first}/pause", {}, expect=SUMMARY)
         bench.rest("delete all", "/tasks/bulk/delete", owned, expect=LINEAR)
         bench.server.repeat("delete", **owned)
+
+
+def polls(bench: Bench) -> None:
+    """Measure functions that read their last success, first without one, and then with nothing to do."""
+    bench.prefix = "100 polls: "
+    stem = unique("poll")
+    items = [{"name": f"{stem}-{number}", "target": "poll", "schedule": daily()} for number in range(scale.count(100))]
+    ids = [task["id"] for task in bench.server.send("POST", "/tasks/bulk", {"items": items})["items"]]
+    for feature, state in (("first run", "succeeded"), ("skip", "skipped")):
+        _run_until(bench, feature, ids, ids, state)
+    bench.page("page of a task", f"/tasks/{ids[0]}")
+    bench.server.repeat("delete", q=stem)
+
+
+def repairs(bench: Bench) -> None:
+    """Measure waits that have timed out, before and after the repair of their input."""
+    bench.prefix = "100 timed-out waits: "
+    server, stem = bench.server, unique("repair")
+    first = server.send("POST", "/tasks", {"name": stem, "target": "work", "schedule": daily()})
+    fields = {"schedule": daily(), "timeout": 1, **wait_for(stem)}
+    items = [{"name": f"{stem}-{number}", **fields} for number in range(scale.count(100))]
+    ids = [task["id"] for task in server.send("POST", "/tasks/bulk", {"items": items})["items"]]
+    _run_until(bench, "time out", ids, ids, "failed")
+    bench.measure("idle for 10 s", "server", lambda: time.sleep(10), expect=BATCH, is_whole_server=True)
+    _run_until(bench, "continue after a repair", [first["id"]], ids, "succeeded")
+    server.repeat("delete", q=stem)
+
+
+def _run_until(bench: Bench, feature: str, started: Sequence[str], awaited_ids: Sequence[str], state: str) -> None:
+    """Measure the manual runs of some tasks, until each of the awaited tasks has a run in this state."""
+    query = "SELECT DISTINCT task_id FROM runs WHERE task_id = ANY (CAST(%s AS uuid[])) AND state = %s"
+
+    def run() -> None:
+        for task_id in started:
+            bench.server.send("POST", f"/tasks/{task_id}/run", {})
+        environment.wait(
+            lambda: len(bench.server.select(query, awaited_ids, state)) == len(awaited_ids),
+            within=120,
+            missing=lambda: f"not all runs are {state}",
+            every=0.5,
+        )
+
+    bench.measure(feature, "server", run, expect=BATCH, is_needed=True, is_whole_server=True)
 
 
 def longest_chain(bench: Bench) -> None:
