@@ -23,11 +23,9 @@ MAX_MOVED = 100
 @db.relayed
 def read(task_id: UUID) -> Any:
     """Return the columns of a `LastSuccess`, and as `start` the task's start or creation. May raise Unavailable."""
-    with db.statement() as session:
-        row = session.execute(_READ, {"ids": [task_id]}).one_or_none()
-    if row:
-        return row
-    with db.transaction() as session:
+    with db.lookups() as session:  # in a worker, this waits for a free connection instead of failing in a burst
+        if row := session.execute(_READ, {"ids": [task_id]}).one_or_none():
+            return row
         # otherwise the search could miss a success whose trigger has missed the row
         session.execute(_LOCK_RUNNING, {"id": task_id})
         track(session, [task_id])

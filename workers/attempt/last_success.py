@@ -1,13 +1,20 @@
 """Reads the last success of a task for its current run, but only if that run asks for it."""
 
 import asyncio
+from datetime import timedelta
+from functools import partial
 from uuid import UUID
 
+from app import db
 from app.arguments.last_values import LastValues
 from app.runs import last_successes
 from punctual import CurrentRun, LastSuccess
+from punctual.celery import coroutines
 from punctual.execution import excerpts
 from workers.attempt import local_times
+
+MAX_OUTAGE = timedelta(seconds=30)
+"""How long a run waits for PostgreSQL. It covers a restart or a failover."""
 
 
 def read(run: CurrentRun) -> LastSuccess | None:
@@ -20,7 +27,10 @@ async def read_values(run: CurrentRun) -> LastValues:
 
 
 def _read_values(run: CurrentRun) -> LastValues:
-    row, zone = last_successes.read(UUID(run.task_id)), str(run.planned_for.tzinfo)
+    # a wait on an event loop would stop its other runs
+    time_limit = timedelta(0) if coroutines.is_on_loop() else MAX_OUTAGE
+    row = db.retry_while_unavailable(partial(last_successes.read, UUID(run.task_id)), time_limit)
+    zone = str(run.planned_for.tzinfo)
     start = local_times.of(row.start, zone)
     if row.run_id is None:
         return LastValues(None, start)

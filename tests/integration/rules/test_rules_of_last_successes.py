@@ -19,7 +19,7 @@ from support.system import API
 from support.waits import DAY, MANUAL, act, at, cron, retry, states
 
 import punctual
-from app import db
+from app import db, errors
 from app.broker.celery_app import celery_app
 from app.runs import last_successes, retention
 from punctual import declarations
@@ -145,6 +145,23 @@ def test_a_run_with_its_own_arguments_counts_only_if_it_repairs_a_scheduled_one(
             session.execute(text("DELETE FROM last_successes"))
     at(system, 1, 17)
     assert (seen[-1].id, seen[-1].planned_for) == (repair["id"], datetime.fromisoformat(failed["planned_for"]))
+
+
+@thorough
+def test_a_run_waits_for_the_database_to_read_its_last_success(system, reader):
+    task, seen = reader
+    outage = [errors.Unavailable()]
+
+    def refuse(_connection, _cursor, statement, *_):
+        if "last_successes" in statement and outage:
+            raise outage.pop()
+
+    event.listen(Engine, "before_cursor_execute", refuse)
+    try:
+        at(system, 0, 17, seconds=1)
+    finally:
+        event.remove(Engine, "before_cursor_execute", refuse)
+    assert (states(system, task), seen, outage) == (["succeeded"], [None], [])
 
 
 @thorough
