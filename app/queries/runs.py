@@ -72,7 +72,7 @@ def run(session: Session, run_id: UUID) -> RunDetail:
 def runs(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
     """Return runs with the filters of `matching_runs`, newest slot first."""
     # not through the views of all shards, because PostgreSQL would then sort all runs of a shard for one page
-    read = partial(_page, limit=limit, after=after, **filters)
+    read: Callable[[Session], Page[Run]] = partial(_page, limit=limit, after=after, **filters)
     if task_id := filters.get("task_id"):
         return shards.ask_by_task(session, [task_id], lambda shard, _: {task_id: read(shard)})[task_id]
     pages = shards.ask_each(session, read)
@@ -264,7 +264,7 @@ class Outcomes(NamedTuple):
     states: list[str]
     last_slot: datetime | None
     left_out: int
-    """The number of those that were skipped without an execution."""
+    """The number of these runs that were skipped without an execution."""
 
 
 def outcomes(session: Session, task_ids: Collection[UUID], count: int) -> dict[UUID, Outcomes]:

@@ -22,16 +22,23 @@ from app.runs import attempts
 from app.schedules import timezones
 from app.upstream import awaited, graph, polling, reading, times
 
+BATCH = 200
+
 MAX_AGE = timedelta(days=1)
 """The length of a period if the chain of a wait has no series of slots."""
 
 
-def resume_repaired() -> int:
-    """Retry the waits of this shard whose tasks were repaired in time. Return their number. May raise Unavailable."""
+def resume_repaired(after: UUID | None) -> tuple[int, UUID | None]:
+    """Check the next failed waits of this shard, and retry those that were repaired in time. May raise Unavailable.
+
+    Return their number, and the task to continue after, or None at the end.
+    """
     with db.statement() as session:
-        failed = session.execute(_LAST_FAILED).all()
-    if not failed:
-        return 0
+        failed = session.execute(_LAST_FAILED, {"after": after or UUID(int=0)}).all()
+    return _resume(failed) if failed else 0, failed[-1].task_id if len(failed) == BATCH else None
+
+
+def _resume(failed: Sequence[Any]) -> int:
     with db.transaction() as session:
         keys = {key for run in failed for key in (str(run.task_id), *awaited.keys_of(run.wait_kwargs))}
         tasks, now = awaited.find(partial(reading.ask_each, session), keys), db.now(session)
@@ -110,12 +117,14 @@ _IS_CURRENT = """NOT EXISTS (
 
 _LAST_FAILED = text(f"""
     WITH RECURSIVE {graph.WAITS}
-    SELECT waits.id AS task_id, waits.kwargs AS wait_kwargs, run.* FROM waits, LATERAL (
+    SELECT waits.id AS task_id, waits.kwargs AS wait_kwargs, run.*
+    FROM (SELECT * FROM waits WHERE state = 'active' AND id > :after ORDER BY id OFFSET 0) AS waits, LATERAL (
         SELECT {reading.COLUMNS} FROM public.runs WHERE task_id = waits.id
             AND (planned_for IS NULL OR scheduled_for = date_trunc('milliseconds', scheduled_for) OR {_IS_CURRENT})
         ORDER BY scheduled_for DESC LIMIT 1
     ) AS run
-    WHERE waits.state = 'active' AND run.state = 'failed'
+    WHERE run.state = 'failed'
+    ORDER BY waits.id LIMIT {BATCH}
 """)  # noqa: S608 - constants
 
 # A run with other arguments counts only if it repeats a run of this period.

@@ -1,5 +1,7 @@
 """The chores for obstacles and timed-out waits. They have a thread, because they may read all tasks or other shards."""
 
+from uuid import UUID
+
 from app import clock, db
 from app.broker import publisher
 from app.dispatch import publishing
@@ -24,12 +26,17 @@ class ObstacleChores(ChoreThread):
             Chore(name="recheck_files", interval=30, step=recheck_files, next_at=start),
             Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
-            Chore(name="resume_waits", interval=5, step=resume_waits, max_share=0.1),
+            Chore(name="resume_waits", interval=5, step=self.resume_waits, max_share=0.1),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
             Chore(name="watch_contacts", interval=15, step=watch_contacts, max_share=0.1),
         ]
         super().__init__("obstacles", publisher, None, chores)
         self.slow_turns = 0
+        self.checked_wait: UUID | None = None
+
+    def resume_waits(self) -> TurnResult:
+        count, self.checked_wait = resuming.resume_repaired(self.checked_wait)
+        return TurnResult(count, more=self.checked_wait is not None)
 
     def find_obstacles(self) -> TurnResult:
         """Check a batch. During a burst the next one waits, because this thread slows the one that fires."""
@@ -72,10 +79,6 @@ def recheck_files() -> TurnResult:
 def check_predecessors() -> TurnResult:
     """Check the followers of tasks in other shards, and the tasks that waits name."""
     return TurnResult(predecessors.update_remote() + waits.update())
-
-
-def resume_waits() -> TurnResult:
-    return TurnResult(resuming.resume_repaired())
 
 
 def watch_contacts() -> TurnResult:

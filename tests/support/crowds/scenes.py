@@ -238,6 +238,16 @@ def absent_machine(crowd):
     crowd.finish("skip_backlogs", f"{RUNS} AND reason = 'missed'")
 
 
+def repaired_waits(crowd):
+    daily = {"type": "cron", "expression": "1 12 * * *"}
+    crowd.system.create(name="import", schedule=daily)
+    crowd.create(lambda _name: {"target": "upstream.wait", "kwargs": {"tasks": ["import"]}, "schedule": daily})
+    _fire(crowd)
+    crowd.execute("UPDATE runs SET state = 'failed', finished_at = now() WHERE target = 'upstream.wait'")
+    crowd.execute(SUCCEED)
+    crowd.finish("resume_waits", f"{RUNS} AND state = 'retrying'")
+
+
 def followers_in_another_shard(crowd):
     _create_daily(crowd)
     crowd.execute("DELETE FROM limits", shard=1)
@@ -267,6 +277,7 @@ ALL = {
     silent_sources: 1,
     silent_apps: 1,
     absent_machine: 1,
+    repaired_waits: 1,
     followers_in_another_shard: 2,
 }
 """The scenes, each with its number of shards."""

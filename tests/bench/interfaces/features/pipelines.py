@@ -88,7 +88,7 @@ def repairs(bench: Bench) -> None:
     bench.prefix = "100 timed-out waits: "
     server, stem = bench.server, unique("repair")
     first = server.send("POST", "/tasks", {"name": stem, "target": "work", "schedule": daily()})
-    fields = {"schedule": daily(), "timeout": 1, **wait_for(stem)}
+    fields = {"schedule": daily(), "timeout": 5, **wait_for(stem)}
     items = [{"name": f"{stem}-{number}", **fields} for number in range(scale.count(100))]
     ids = [task["id"] for task in server.send("POST", "/tasks/bulk", {"items": items})["items"]]
     _run_until(bench, "time out", ids, ids, "failed")
