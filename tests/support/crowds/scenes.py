@@ -7,8 +7,10 @@ from app import db, settings
 from app.models import Task
 from app.monitoring.statistics import rollups
 from app.runs import limits, transitions
-from support import app_entries
+from support import app_entries, obstacles
 from support.chains import after
+from workers.node import announcements
+from workers.targets import upstream
 
 DAY = 86_400
 
@@ -240,6 +242,7 @@ def absent_machine(crowd):
 
 def repaired_waits(crowd):
     daily = {"type": "cron", "expression": "1 12 * * *"}
+    announcements.announce_targets([obstacles.target("upstream.wait", upstream.wait, only_waits=True)])
     crowd.system.create(name="import", schedule=daily)
     crowd.create(lambda _name: {"target": "upstream.wait", "kwargs": {"tasks": ["import"]}, "schedule": daily})
     _fire(crowd)
