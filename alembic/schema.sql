@@ -804,6 +804,8 @@ CREATE TABLE last_successes (
     result jsonb,
     CONSTRAINT pk_last_successes PRIMARY KEY (task_id)
 );
+CREATE CONSTRAINT TRIGGER recount AFTER INSERT ON last_successes DEFERRABLE INITIALLY DEFERRED
+    FOR EACH ROW WHEN (random() < 0.01::double precision AND (pg_stat_get_live_tuples(new.tableoid) + pg_stat_get_xact_tuples_inserted(new.tableoid) - pg_stat_get_xact_tuples_deleted(new.tableoid)) >= 200) EXECUTE FUNCTION recount_own_table();
 
 CREATE TABLE limits (
     name text NOT NULL,

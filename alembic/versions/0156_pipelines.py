@@ -18,7 +18,7 @@ REASONS = """
 """
 
 LAST_SUCCESSES = """
-    CREATE TABLE IF NOT EXISTS last_successes (
+    CREATE TABLE last_successes (
         task_id uuid NOT NULL,
         run_id uuid,
         planned_for timestamptz,
@@ -26,6 +26,16 @@ LAST_SUCCESSES = """
         result jsonb,
         CONSTRAINT pk_last_successes PRIMARY KEY (task_id)
     )
+"""
+
+# as in revision 0140
+RECOUNT = """
+    CREATE CONSTRAINT TRIGGER recount AFTER INSERT ON last_successes DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
+    WHEN (random() < 0.01 AND (
+        pg_stat_get_live_tuples(NEW.tableoid) + pg_stat_get_xact_tuples_inserted(NEW.tableoid)
+        - pg_stat_get_xact_tuples_deleted(NEW.tableoid)
+    ) >= 200)
+    EXECUTE FUNCTION recount_own_table()
 """
 
 # The message of the skip stays behind, because the readers of a distant wait may not be allowed to read it.
@@ -184,6 +194,7 @@ def upgrade() -> None:
     with op.get_context().autocommit_block():
         op.execute("ALTER TABLE runs VALIDATE CONSTRAINT ck_runs_reason")  # blocks neither reads nor writes
     op.execute(LAST_SUCCESSES)
+    op.execute(RECOUNT)
     # one skip may leave a shard behind several tasks
     op.execute("""
         ALTER TABLE outgoing_outcomes DROP CONSTRAINT pk_outgoing_outcomes,

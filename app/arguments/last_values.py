@@ -1,5 +1,6 @@
 """The values of the placeholders with which a run reads the last success of its task."""
 
+from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
@@ -12,7 +13,7 @@ PATTERN = rf"last_success\.(?:planned_for(?:{shifts.PATTERN})?(?::[^{{}}]+)?|{ca
 
 
 class Unread(Exception):
-    """The arguments have such a placeholder, so the caller must read the values first."""
+    """The arguments have such a placeholder, so the caller must make a `RunWithValues` first."""
 
 
 class LastValues(NamedTuple):
@@ -41,3 +42,8 @@ class LastValues(NamedTuple):
 
     def result_text(self, placeholder: str, task_name: str) -> str:
         return causes.result_text(placeholder, self.success.result, task_name) if self.success else ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunWithValues(CurrentRun):
+    last: LastValues

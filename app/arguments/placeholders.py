@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from app import redaction, secrets
 from app.arguments import causes, last_values, shell_scripts, shifts
-from app.arguments.last_values import LastValues
+from app.arguments.last_values import LastValues, RunWithValues
 from app.outgoing import safe_http
 from punctual import CurrentRun
 
@@ -123,15 +123,15 @@ def uses_last_success(arguments: object) -> bool:
     return last_values.PREFIX in str(arguments) and bool(_LAST_VALUE.search(str(arguments)))
 
 
-def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun, last: LastValues | None = None) -> dict[str, Any]:
+def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
     """Return a call's arguments with the values of this run.
 
-    Raise ValueError, for example if a secret is missing. If they use the last success, raise Unread without `last`,
-    and Skip if that success has done the work of this run.
+    Raise ValueError, for example if a secret is missing. If they use the last success, raise Unread unless the run
+    has its values, and Skip if that success has done the work of this run.
     """
-    if last is None and uses_last_success(arguments):
+    if not isinstance(run, RunWithValues) and uses_last_success(arguments):
         raise last_values.Unread
-    return {name: _fill(target, arguments, name, run, secrets.reveal, last) for name in arguments}
+    return {name: _fill(target, arguments, name, run, secrets.reveal) for name in arguments}
 
 
 def fill_hidden(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
@@ -151,12 +151,7 @@ def fill_masked(url: str, run: CurrentRun) -> str:
 
 
 def _fill(
-    target: str,
-    arguments: Mapping[str, Any],
-    name: str,
-    run: CurrentRun,
-    reveal: Callable[[str, str], str],
-    last: LastValues | None = None,
+    target: str, arguments: Mapping[str, Any], name: str, run: CurrentRun, reveal: Callable[[str, str], str]
 ) -> Any:
     def replace(match: re.Match[str]) -> str:
         if match[1].startswith(ESCAPE):
@@ -170,7 +165,7 @@ def _fill(
             # before a run exists, the placeholder stands for itself
             value = causes.value(placeholder, run.caused_by) if run.task_id else placeholder
         elif key.startswith(last_values.PREFIX):
-            value = _last_value(placeholder, run, last)
+            value = _last_value(placeholder, run, run.last if isinstance(run, RunWithValues) else None)
         else:
             value = _value_of_run(run, key, format_text)
         if encoding:

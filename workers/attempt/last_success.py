@@ -1,12 +1,13 @@
 """Reads the last success of a task for its current run, but only if that run asks for it."""
 
 import asyncio
+import dataclasses
 from datetime import timedelta
 from functools import partial
 from uuid import UUID
 
 from app import db
-from app.arguments.last_values import LastValues
+from app.arguments.last_values import LastValues, RunWithValues
 from app.runs import last_successes
 from punctual import CurrentRun, LastSuccess
 from punctual.celery import coroutines
@@ -21,9 +22,10 @@ def read(run: CurrentRun) -> LastSuccess | None:
     return _read_values(run).success
 
 
-async def read_values(run: CurrentRun) -> LastValues:
-    """Return the values of the placeholders, without blocking the event loop. May raise Unavailable."""
-    return await asyncio.to_thread(_read_values, run)
+async def add_values(run: CurrentRun) -> RunWithValues:
+    """Add the values of the placeholders, without blocking the event loop. May raise Unavailable."""
+    fields = {field.name: getattr(run, field.name) for field in dataclasses.fields(run)}
+    return RunWithValues(**fields, last=await asyncio.to_thread(_read_values, run))
 
 
 def _read_values(run: CurrentRun) -> LastValues:

@@ -64,7 +64,7 @@ class Call:
 
     __slots__ = ("expect", "id", "omitted", "request", "timeout", "url")
 
-    def __init__(  # noqa: PLR0913 - the arguments of `request`
+    def __init__(
         self,
         run: CurrentRun | str,
         /,
@@ -75,8 +75,6 @@ class Call:
         body: str | None = None,
         expect: list[int] | None = None,
         timeout: float = TIMEOUT,
-        *,
-        last: last_values.LastValues | None = None,
     ) -> None:
         given = {"url": url, "headers": headers, "json": json, "body": body}
         for _, problem in validation.request_errors({**given, "method": method, "expect": expect, "timeout": timeout}):
@@ -85,7 +83,7 @@ class Call:
         sent = given["headers"] = safe_http.sent_headers(headers or {})
         content = validation.request_content(json, body)
         if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(sent.values())):
-            url, sent, json, body = placeholders.fill("http.request", given, run, last).values()
+            url, sent, json, body = placeholders.fill("http.request", given, run).values()
             content = validation.request_content(json, body)
         self.id, about = (run.id, _about(run)) if isinstance(run, CurrentRun) else (run, {})
         sent = safe_http.with_defaults(validation.without_length(sent, content), about) if sent else about
@@ -152,7 +150,7 @@ async def request(
         return await Call(run or self.request.id, *arguments).send()
     except last_values.Unread:
         assert run is not None
-    return await Call(run, *arguments, last=await last_success.read_values(run)).send()
+    return await Call(await last_success.add_values(run), *arguments).send()
 
 
 def _about(run: CurrentRun) -> dict[str, str]:

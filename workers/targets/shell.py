@@ -61,8 +61,9 @@ def run(
 async def _run(arguments: dict[str, Any], rules: _Rules) -> Any:
     variables = {}
     if run := run_context.current():
-        last = await last_success.read_values(run) if placeholders.uses_last_success(arguments) else None
-        arguments = placeholders.fill("shell.run", arguments, run, last)
+        if placeholders.uses_last_success(arguments):
+            run = await last_success.add_values(run)
+        arguments = placeholders.fill("shell.run", arguments, run)
         variables = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()}
         variables["RUN_ID"] = run.id
     argv, env, cwd = arguments["argv"], _environment(variables | arguments["env"]), arguments["cwd"]
