@@ -467,8 +467,9 @@ BEGIN
         SELECT id, its_slot, run, its_name, 'skipped', its_trigger, ended_at, planned FROM reached WHERE is_wait
         ON CONFLICT DO NOTHING
     )
+    -- one skip may leave the shard behind several tasks, which the primary key must tell apart
     INSERT INTO outgoing_outcomes (shard, run_id, run_state, task_id, slot, run_name, run_trigger, due_at, planned_for)
-    SELECT shard, run, 'skipped', id, its_slot, its_name, its_trigger, ended_at, planned
+    SELECT shard, run, 'skipped at ' || id, id, its_slot, its_name, its_trigger, ended_at, planned
     FROM reached JOIN followed_tasks ON task_id = id
     WHERE NOT is_wait
     ON CONFLICT DO NOTHING;
@@ -870,7 +871,7 @@ CREATE TABLE outgoing_outcomes (
     error jsonb,
     due_at timestamp with time zone NOT NULL,
     planned_for timestamp with time zone,
-    CONSTRAINT pk_outgoing_outcomes PRIMARY KEY (shard, run_id, run_state, task_id)
+    CONSTRAINT pk_outgoing_outcomes PRIMARY KEY (shard, run_id, run_state)
 );
 CREATE INDEX ix_outgoing_outcomes_shard_due_at ON outgoing_outcomes (shard, due_at);
 CREATE CONSTRAINT TRIGGER recount AFTER INSERT ON outgoing_outcomes DEFERRABLE INITIALLY DEFERRED

@@ -18,7 +18,7 @@ REASONS = """
 """
 
 LAST_SUCCESSES = """
-    CREATE TABLE last_successes (
+    CREATE TABLE IF NOT EXISTS last_successes (
         task_id uuid NOT NULL,
         run_id uuid,
         planned_for timestamptz,
@@ -67,8 +67,9 @@ BEGIN
         SELECT id, its_slot, run, its_name, 'skipped', its_trigger, ended_at, planned FROM reached WHERE is_wait
         ON CONFLICT DO NOTHING
     )
+    -- one skip may leave the shard behind several tasks, which the primary key must tell apart
     INSERT INTO outgoing_outcomes (shard, run_id, run_state, task_id, slot, run_name, run_trigger, due_at, planned_for)
-    SELECT shard, run, 'skipped', id, its_slot, its_name, its_trigger, ended_at, planned
+    SELECT shard, run, 'skipped at ' || id, id, its_slot, its_name, its_trigger, ended_at, planned
     FROM reached JOIN followed_tasks ON task_id = id
     WHERE NOT is_wait
     ON CONFLICT DO NOTHING;
@@ -194,12 +195,8 @@ def upgrade() -> None:
     with op.get_context().autocommit_block():
         op.execute("ALTER TABLE runs VALIDATE CONSTRAINT ck_runs_reason")  # blocks neither reads nor writes
     op.execute(LAST_SUCCESSES)
+    op.execute("DROP TRIGGER IF EXISTS recount ON last_successes")
     op.execute(RECOUNT)
-    # one skip may leave a shard behind several tasks
-    op.execute("""
-        ALTER TABLE outgoing_outcomes DROP CONSTRAINT pk_outgoing_outcomes,
-            ADD CONSTRAINT pk_outgoing_outcomes PRIMARY KEY (shard, run_id, run_state, task_id)
-    """)
     for function in (NOTE_SKIP, NOTE_DUE, DELETE_TASK_ROWS):
         op.get_bind().exec_driver_sql(function)
     op.execute("REVOKE ALL ON FUNCTION note_skip FROM PUBLIC")

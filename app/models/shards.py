@@ -52,8 +52,9 @@ class OutgoingOutcome(Base):
     shard: Mapped[int] = mapped_column(SmallInteger, primary_key=True)
     run_id: Mapped[UUID] = mapped_column(primary_key=True)
     run_state: Mapped[str] = mapped_column(primary_key=True)
-    task_id: Mapped[UUID] = mapped_column(primary_key=True)
-    """The predecessor, or a task that a skip has passed. The other columns are those of `DueFollower`."""
+    """That of a skip ends with `task_id`, because one skip may pass several tasks."""
+    task_id: Mapped[UUID]
+    """The predecessor. The other columns are those of `DueFollower`."""
     slot: Mapped[datetime]
     run_name: Mapped[str]
     run_trigger: Mapped[str]

@@ -62,14 +62,9 @@ def deliver(shard: int) -> int:
     if not outcomes:
         return 0
     with sessions.transaction(shard) as session:
-        for is_skip, alike in groupby(outcomes, lambda outcome: outcome.run_state == RunState.SKIPPED):
+        for is_skip, alike in groupby(outcomes, lambda outcome: outcome.run_state.startswith(RunState.SKIPPED)):
             session.execute(_NOTE_SKIP if is_skip else _MAKE_DUE, [outcome._asdict() for outcome in alike])
-    delivered = db.table_values(
-        "done",
-        id=(row.run_id for row in outcomes),
-        state=(row.run_state for row in outcomes),
-        task_id=(row.task_id for row in outcomes),
-    )
+    delivered = db.table_values("done", id=(row.run_id for row in outcomes), state=(row.run_state for row in outcomes))
     with db.transaction() as session:
         db.execute(session, _DELETE, delivered | {"shard": shard})
     return len(outcomes)
@@ -140,7 +135,6 @@ _NOTE_SKIP = text("SELECT note_skip(:task_id, :slot, :run_id, :run_name, :run_tr
 
 _DELETE = text("""
     DELETE FROM outgoing_outcomes
-    USING unnest(CAST(:done_id AS uuid[]), CAST(:done_state AS text[]), CAST(:done_task_id AS uuid[]))
-        AS done (id, state, task)
-    WHERE (shard, run_id, run_state, task_id) = (:shard, done.id, done.state, done.task)
+    USING unnest(CAST(:done_id AS uuid[]), CAST(:done_state AS text[])) AS done (id, state)
+    WHERE (shard, run_id, run_state) = (:shard, done.id, done.state)
 """)

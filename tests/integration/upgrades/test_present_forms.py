@@ -43,10 +43,16 @@ def stored():
 
 def test_a_second_conversion_changes_nothing(stored):
     stored.execute("UPDATE incidents SET subject = NULL")
-    functions = stored.column("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE starts_with(proname, 'note_')")
+    definitions = stored.column("""
+        SELECT pg_get_functiondef(oid) FROM pg_proc WHERE starts_with(proname, 'note_') OR proname = 'delete_task_rows'
+        UNION ALL
+        SELECT 'ALTER TABLE runs DROP CONSTRAINT ck_runs_reason, ADD CONSTRAINT ck_runs_reason '
+            || pg_get_constraintdef(oid)
+        FROM pg_constraint WHERE conname = 'ck_runs_reason' AND conrelid = CAST('runs' AS regclass)
+    """)
     stored.migrate()
     converted = stored.rows()
-    for definition in functions:  # a migration checks that they fit the revision
+    for definition in definitions:  # a migration checks that they fit the revision
         stored.execute(definition)
     stored.execute("UPDATE punctual_version SET version_num = '0151'")
     stored.migrate()
