@@ -29,7 +29,7 @@ MAX_AGE = timedelta(days=1)
 
 
 def resume_repaired(after: UUID | None) -> tuple[int, UUID | None]:
-    """Check the next failed waits of this shard, and retry those that were repaired in time. May raise Unavailable.
+    """Check the next failed waits of this shard, and retry the waits repaired in time. May raise Unavailable.
 
     Return their number, and the task to continue after, or None at the end.
     """

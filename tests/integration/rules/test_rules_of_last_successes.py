@@ -1,4 +1,4 @@
-"""A run can continue where the last success of its task ended. The guide's recipes are executed as they stand."""
+"""A run can continue from the last success of its task. The guide's recipes are executed as they stand."""
 
 import dataclasses
 import json
@@ -60,7 +60,7 @@ def recipe(system, target, monkeypatch):
 
 @pytest.fixture
 def reader(system, target):
-    """A daily task that notes what it reads, and returns its day."""
+    """A daily task that records the last success that it reads, and returns its day."""
     seen = []
 
     @target(name="last.reader")
