@@ -127,6 +127,7 @@ def assert_serves(project, output):
         assets = re.findall(r'(?:href|src)="(/[^"]+\.(?:css|js)\b[^"]*)"', page.text)
         assert {browser.get(asset).status_code for asset in assets} == {200}
         assert "</table>" in browser.get("/manual/index.md").raise_for_status().text
+        assert "pause-and-cancel.md#" in browser.get("/manual?q=retry+failed+runs").raise_for_status().text
         assert '<h1 id="changelog">' in browser.get("/manual/changelog.md").raise_for_status().text
         flower, *login = re.search(r"Flower +(\S+) +\(user (\w+), password (\S+)\)", output).groups()
     with httpx.Client(transport=httpx.HTTPTransport(retries=8), timeout=60) as browser:  # it may still be starting

@@ -72,6 +72,7 @@ VIEWER = dict.fromkeys(
         "ui.incidents",
         "ui.notifications",
         "ui.overview",
+        "ui.search_manual",
         "ui.show_calendar",
         "ui.show_maintenance",
         "ui.show_manual",
