@@ -9,7 +9,7 @@ from werkzeug.exceptions import HTTPException
 from app import errors
 from web.access import auth
 from web.shards import routes
-from web.ui import sign_in
+from web.ui import refusals, sign_in
 
 CODES = {error.status: error.code for error in errors.PunctualError.__subclasses__()}
 
@@ -52,7 +52,8 @@ def _log_unavailable(message: str, cause: BaseException | None) -> None:
 
 
 def _from_punctual_error(exc: errors.PunctualError) -> flask.Response:
-    response = _error_response(exc.code, exc.status, exc.message, exc.errors)
+    is_passing = isinstance(exc, errors.Locked | errors.TimedOut)
+    response = _error_response(exc.code, exc.status, exc.message, exc.errors, is_passing=is_passing)
     if isinstance(exc, errors.Unauthorized):
         response.headers["WWW-Authenticate"] = "Bearer"
     # a limit on simultaneous lists ends within seconds, not with the minute of the rate limiter
@@ -68,8 +69,14 @@ def _from_http_exception(exc: HTTPException) -> flask.Response:
     return response
 
 
-def _error_response(code: str, status: int, message: str, fields: errors.FieldErrors) -> flask.Response:
+def _error_response(
+    code: str, status: int, message: str, fields: errors.FieldErrors, *, is_passing: bool = False
+) -> flask.Response:
     if _wants_page():
+        # in an outage, the form's page would fail too, whereas a reload of the error page sends the form again
+        has_pages = status < HTTPStatus.INTERNAL_SERVER_ERROR or is_passing
+        if has_pages and (refusal := refusals.back_to_page(status, message, fields)):
+            return refusal
         return flask.make_response(sign_in.refuse(status, message, fields))
     response = flask.jsonify(code=code, status=status, message=message, errors=fields)
     response.status_code = status

@@ -13,19 +13,19 @@ from werkzeug.datastructures import MultiDict
 
 from app import errors, json_values
 from app.schedules import timezones
-from punctual.errors import error_lines
 from punctual.text import blanks
+from web.ui import refusals
 
 MAX_SELECTED = 200
 """Maximum number of selected rows that one action changes."""
 
 
-def filters(schema: ma.Schema, query: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+def filters(schema: ma.Schema, query: Mapping[str, Any], **labels: str) -> tuple[dict[str, Any], list[str]]:
     """Return the valid filters of a query and the errors of the others. Invalid filters are ignored."""
     known_fields = {name: value for name, value in query.items() if name in schema.fields}
     problems = schema.validate(known_fields)
     loaded_fields = schema.load({name: value for name, value in known_fields.items() if name not in problems})
-    return dict(loaded_fields), error_lines(problems)
+    return dict(loaded_fields), refusals.lines(problems, labels)
 
 
 def check_action_filters(args: MultiDict[str, str], known: Collection[str]) -> None:

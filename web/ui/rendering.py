@@ -99,7 +99,7 @@ def check_form() -> flask.Response | None:
     try:
         csrf.protect()
     except CSRFError as exc:
-        if urlsplit(flask.request.referrer or "").netloc == flask.request.host and PART not in flask.request.headers:
+        if is_from_own_page() and PART not in flask.request.headers:
             return redirect(NOT_SAVED, form_page() or flask.url_for("ui.overview"), "lasting unsaved")
         raise errors.Malformed(
             "This form belongs to an expired session. Go back, reload the page and send it again."
@@ -168,6 +168,10 @@ def back_to_dialog(error: errors.Invalid) -> flask.Response:
     if (address := form_page()) is None:
         raise error
     return redirect(" ".join(error_lines(error.errors))[:500] or error.message, address, "lasting unsaved")
+
+
+def is_from_own_page() -> bool:
+    return urlsplit(flask.request.referrer or "").netloc == flask.request.host
 
 
 def form_page() -> str | None:

@@ -100,7 +100,7 @@ def test_text_from_users_is_escaped_on_every_page(client, browser, register):
         answer = browser.get(address)
         assert answer.status_code == 200, address
         tags = Tags(answer.text).found
-        assert [tag for tag, _ in tags].count("script") == 1 + ("task-form.js" in answer.text), address
+        assert [tag for tag, _ in tags].count("script") == 2 + ("task-form.js" in answer.text), address
         # what breaks out of an attribute becomes one
         assert {name for _, attrs in tags for name in attrs} <= KNOWN, address
 

@@ -52,7 +52,7 @@ def schedule(session: Session, form: forms.TaskForm, now: datetime) -> ScheduleP
         timing = _timing(form)
         plan = upcoming.preview(now, count=COMPARED_SLOTS, session=session, **timing)
     except errors.Invalid as exc:
-        problems = [sentence for _, sentence in flat(exc.errors)]
+        problems = [form.reword(sentence) for _, sentence in flat(exc.errors)]
         return SchedulePreview(words="", slots=[], warnings=[], added=[], removed=[], problems=problems)
     if chains.is_follower(timing["schedule"]):
         return _follower(timing["schedule"], plan.description, now)
@@ -164,6 +164,6 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
         warnings += form.script_warnings()
         return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name, warnings=warnings)
     except errors.Invalid as exc:
-        return CallPreview(problems=[sentence for _, sentence in flat(exc.errors)])
+        return CallPreview(problems=[form.reword(sentence) for _, sentence in flat(exc.errors)])
     except (ValueError, TypeError, ma.ValidationError) as exc:
         return CallPreview(problems=[str(exc)])

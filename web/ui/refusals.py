@@ -1,0 +1,87 @@
+"""Shows why a form or button was refused: on its own page, and in that page's words.
+
+A view only raises the error. The browser returns to the page, where `forms.js` fills in the form again.
+"""
+
+import re
+from collections.abc import Mapping
+from http import HTTPStatus
+from urllib.parse import unquote, urlsplit
+
+import flask
+
+from app import errors
+from punctual.errors import flat
+from web.access import auth
+from web.ui import rendering
+
+Labels = Mapping[str, str]
+"""The label of each field on a page, by the field's name in the API."""
+
+MAX_MESSAGE = 500
+"""The characters of a refusal, which must fit into the session's cookie."""
+
+_ROUTE = re.compile(r" or (?:GET|POST|PUT|PATCH|DELETE) /[\w/{}-]*")
+_WORD = re.compile(r"""(?<!\w)'[^']*'|"[^"]*"|“[^”]*”|`[^`]* [^`]*`|`?(?<![\w{./:-])(\w+(?:\.\w+)*)`?""")
+"""Quoted text or a command, which stay as they are, or a word that may name a field."""
+_API_NAME = re.compile(r"[_.`]|^(argv|cwd|env)$")
+
+
+def use_labels(**by_name: str) -> None:
+    """Declare the labels of the fields that this request has sent, for its refusal."""
+    flask.g.labels = by_name
+
+
+def reword(sentence: str, names: Labels) -> str:
+    """Return a message of the API with labels instead of names, and without routes.
+
+    A name that is also an ordinary word is replaced only in a comparison, as in "Must not be before since".
+    """
+
+    def label(word: re.Match[str]) -> str:
+        is_name = _API_NAME.search(word[0]) or word.string[: word.start()].endswith(("before ", "after ", "than "))
+        return f"“{names[word[1]]}”" if is_name and word[1] in names else word[0]
+
+    return _WORD.sub(label, _ROUTE.sub("", sentence))
+
+
+def lines(problems: errors.FieldErrors, names: Labels) -> list[str]:
+    """Return each error with the label of its field. The innermost name with a label counts."""
+    found = []
+    for path, sentence in flat(problems):
+        field = next((name for name in reversed(path) if name in names), None)
+        text = reword(sentence, names)
+        if field:
+            text = f"{names[field]}: {text}"
+        elif words := [name for name in path if not name.startswith("_") and not name.isdigit()]:
+            text = f"{words[-1].replace('_', ' ').capitalize()}: {text}"
+        found.append(text)
+    return found
+
+
+def back_to_page(status: int, message: str, problems: errors.FieldErrors) -> flask.Response | None:
+    """Redirect to the page that sent the refused form. Return None if the request did not come from a page."""
+    request = flask.request
+    if request.method != "POST" or rendering.PART in request.headers or auth.actor() is None:
+        return None
+    if status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.TOO_MANY_REQUESTS}:  # the page would be refused too
+        return None
+    if not request.referrer or not (flask.g.get("csrf_valid") or rendering.is_from_own_page()):
+        return None
+    names = flask.g.get("labels", {})
+    text = " ".join(lines(problems, names)) or reword(message, names)
+    return rendering.redirect(text[:MAX_MESSAGE], _origin(status), "lasting unsaved")
+
+
+def _origin(status: int) -> str:
+    """Return the page of the form. A page that asks for a confirmation has no address, so the one before it counts."""
+    addresses = [rendering.form_page()]
+    if status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:  # such a form cannot be read
+        addresses.append(rendering.safe_address(flask.request.form.get("back")))
+    addresses.append(flask.request.script_root + flask.request.path.rpartition("/")[0])
+    routes = flask.current_app.url_map.bind("")
+    for address in filter(None, addresses):
+        path = unquote(urlsplit(address).path).removeprefix(flask.request.script_root)
+        if routes.test(path, "GET"):
+            return address
+    return flask.url_for("ui.overview")
