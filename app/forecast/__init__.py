@@ -162,7 +162,7 @@ def store(pace: batches.Pace | None = None) -> None:
     with db.transaction() as session:
         forecast_input = _with_workers(session, start, DAY, reading)
     workload = forecast_input.add_up()
-    forecast = forecast_input.compute(workload)
+    forecast = replace(forecast_input.compute(workload), stored_at=now)
     if reading.tasks > MAX_LIVE_AGENDA:
         minute = now.replace(second=0, microsecond=0)
         named = batches.read_all(minute, agenda.HOURS * 60, pace, names=agenda.MAX_NAMES)
@@ -177,12 +177,21 @@ def compute_agenda(
     begin: Callable[[], AbstractContextManager[Session]],
     wanted: batches.Filter = batches.ALL,
     names: int = agenda.MAX_NAMES,
+    period: tuple[datetime, datetime] | None = None,
 ) -> agenda.Agenda:
     """Compute the agenda of one batch of the due tasks. `begin` opens a transaction."""
     with begin() as session:
         start = db.now(session).replace(second=0, microsecond=0)
         reading = batches.read_first(session, start, agenda.HOURS * 60, wanted, names=names)
-    return agenda.compute(reading.groups, start, names, reading.left_out)
+    minutes = agenda.minutes_between(start, *period) if period else agenda.NEXT_DAY
+    return agenda.compute(reading.groups, start, names, reading.left_out, minutes)
+
+
+def of_tasks(begin: Callable[[], AbstractContextManager[Session]], whole: Outlook, wanted: batches.Filter) -> Outlook:
+    """Return the part of a forecast that concerns some tasks. `begin` opens a transaction."""
+    with begin() as session:
+        forecast_input = read(session, whole.start, whole.minutes, wanted)
+    return whole.for_part(forecast_input.compute())
 
 
 def save(forecast: Outlook, loads: Baseline | None = None) -> None:

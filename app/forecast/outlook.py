@@ -73,6 +73,15 @@ class Queue:
             bottlenecks={key - minutes.start: value for key, value in self.bottlenecks.items() if key in minutes},
         )
 
+    def among(self, whole: "Queue") -> "Queue":
+        """Return the load of some tasks with the waits that they have among all tasks of their queue."""
+        waits, late_runs = list(self.longest_waits), list(self.late_runs)
+        for minute, due in enumerate(self.due_runs):
+            if due and whole.due_runs[minute]:
+                waits[minute] = max(waits[minute], whole.longest_waits[minute])
+                late_runs[minute] = max(late_runs[minute], due * whole.late_runs[minute] / whole.due_runs[minute])
+        return replace(self, longest_waits=waits, late_runs=late_runs)
+
     def late_periods(self) -> Iterator[range]:
         """Yield each sequence of late minutes."""
         late_minutes = set(self.late_minutes)
@@ -146,6 +155,8 @@ class Outlook:
     """The periods in which runs wait for their limits."""
     agenda: Agenda | None = None
     """Stored only if there are too many tasks to compute it for each request."""
+    stored_at: datetime | None = None
+    """When a beat began to compute it. None if it was computed for this request."""
 
     @property
     def runs(self) -> float:
@@ -165,6 +176,19 @@ class Outlook:
         periods = [period for period in self.late_periods if period.queue == name]
         processes = sum(queue.processes for queue in queues)
         return replace(self, queues=queues, late_periods=periods, processes=processes)
+
+    def for_part(self, part: "Outlook") -> "Outlook":
+        """Return the outlook of some tasks, with the delays that the others cause. `part` has these tasks alone."""
+        whole = {queue.name: queue for queue in self.queues}
+        queues = [queue.among(whole.get(queue.name, queue)) for queue in part.queues]
+        late = {queue.name: [self.time_of(minute) for minute in queue.late_minutes] for queue in queues}
+        periods = [
+            period
+            for period in self.late_periods
+            if any(period.since <= at < period.until for at in late.get(period.queue, ()))
+        ]
+        skipped_tasks = max(self.skipped_tasks, part.skipped_tasks)
+        return replace(part, queues=queues, late_periods=periods, skipped_tasks=skipped_tasks, stored_at=self.stored_at)
 
     def shorten(self, start: datetime, minutes: int) -> "Outlook":
         """Return some minutes from about `start`. Late periods that reach into them keep their whole figures."""
