@@ -17,7 +17,7 @@ def figures(
     session: Session, now: datetime, period: timedelta, start: datetime, step: timedelta, count: int
 ) -> tuple[rollups.Punctuality, list[rollups.Volume]]:
     """Return the equivalents of `rollups.punctuality` and `rollups.volumes`."""
-    since = (now - period).replace(second=0, microsecond=0) + rollups.MINUTE
+    since = rollups.first_minute(now, period)
     query: Any = select(
         func.date_bin(step, Run.scheduled_for, start).label("part"),
         (Run.scheduled_for >= since).label("is_in_period"),

@@ -87,6 +87,7 @@ def overview() -> flask.Response:
         rows=rows,
         max_rows=MAX_ROWS,
         figures=figures,
+        since=format_time(rollups.first_minute(now, period.mark * period.marks)),
         chart=charts.volumes(volumes, zone, link) if volumes else None,
         marks=[_label(mark.astimezone(zone), period) for mark in marks],
         period=period,
@@ -121,6 +122,7 @@ def _system(session: Session, now: datetime) -> dict[str, Any]:
         "queues": cluster.queues,
         "beats": beats,
         "workers": workers,
+        "served": nodes.served_queues(session),
     }
 
 

@@ -34,6 +34,10 @@ UPDATES_PER_AGE = 20
 """An open minute is computed again after 1/UPDATES_PER_AGE of its age. Old minutes are computed less often, because a
 few long runs can keep hundreds of them open."""
 
+MAX_WATCHED_RUNS = 2_000
+"""While fewer runs are open, a minute of any age is computed again as soon as one of its runs has ended. Otherwise the
+outcomes of a backfill or of a retry would be missing for hours."""
+
 RUNS_PER_SECOND = 5_000
 """An open minute with n runs is computed again after n/RUNS_PER_SECOND seconds, because counting 100,000 runs takes
 0.1 s, in which it delays other statements."""
@@ -124,6 +128,11 @@ def punctuality(session: Session, now: datetime, period: timedelta) -> Punctuali
     """Return how many runs started on time in the last minutes. `period` consists of whole minutes and ends now."""
     sums = db.execute(session, _SUM_MINUTES, {"after": now - period, "until": now}).one()
     return summarize(sums._asdict(), sums.worst)
+
+
+def first_minute(now: datetime, period: timedelta) -> datetime:
+    """Return the earliest slot that `punctuality` counts."""
+    return (now - period).replace(second=0, microsecond=0) + MINUTE
 
 
 def summarize(sums: Mapping[str, int], worst: timedelta | None) -> Punctuality:
@@ -284,23 +293,36 @@ _CREATE_MINUTES = text("""
     ON CONFLICT (start) DO NOTHING
 """).bindparams(retention=RETENTION)
 
-_LOCK_DUE_MINUTES = text("""
+_LOCK_DUE_MINUTES = text(f"""
+    WITH open_runs AS MATERIALIZED (SELECT scheduled_for, target FROM runs WHERE {_OPEN} LIMIT :max_watched)
     SELECT start
-    FROM rollups
+    FROM rollups, abs(extract(epoch FROM :now - computed_at)) AS seconds_since_update
     WHERE open
         AND (
             computed_at IS NULL
-            OR abs(extract(epoch FROM :now - computed_at))
-                >= greatest(
-                    :min_interval,
-                    extract(epoch FROM :now - start) / :updates_per_age,
-                    (succeeded + failed + cancelled + skipped + waiting) / :runs_per_second
+            OR seconds_since_update
+                >= greatest(:min_interval, (succeeded + failed + cancelled + skipped + waiting) / :runs_per_second)
+            AND (
+                seconds_since_update >= extract(epoch FROM :now - start) / :updates_per_age
+                OR (SELECT count(*) < :max_watched FROM open_runs)
+                AND waiting > 0
+                AND (start, CAST(waiting AS bigint)) NOT IN (
+                    SELECT date_trunc('minute', scheduled_for), count(*)
+                    FROM open_runs
+                    WHERE target NOT LIKE 'punctual.%'
+                    GROUP BY 1
                 )
+            )
         )
     ORDER BY start DESC
     LIMIT :limit
-    FOR UPDATE SKIP LOCKED
-""").bindparams(min_interval=MIN_INTERVAL, updates_per_age=UPDATES_PER_AGE, runs_per_second=RUNS_PER_SECOND)
+    FOR UPDATE OF rollups SKIP LOCKED
+""").bindparams(  # noqa: S608 - constants
+    min_interval=MIN_INTERVAL,
+    updates_per_age=UPDATES_PER_AGE,
+    runs_per_second=RUNS_PER_SECOND,
+    max_watched=MAX_WATCHED_RUNS,
+)
 
 # Group by bucket first, so that one pass over the runs yields the histogram and all other counts.
 _COMPUTE_MINUTE = text(f"""

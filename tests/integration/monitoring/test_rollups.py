@@ -187,13 +187,25 @@ def test_a_run_that_has_not_ended_keeps_its_minute_open():
     add_runs([past_run(slot, RunState.RUNNING, timedelta(0))])
     actual = rollup(minute_of(slot))
     assert (actual.open, actual.waiting, actual.succeeded) == (True, 1, 0)
+    compute_rollups(NOW + timedelta(seconds=5))
+    assert rollup(minute_of(slot)).computed_at == NOW  # nothing has changed
     with db.transaction() as session:
         session.execute(update(Run).values(state=RunState.SUCCEEDED, finished_at=NOW))
     compute_rollups(NOW + timedelta(seconds=5))
-    assert rollup(minute_of(slot)).open  # it is not due again yet
-    compute_rollups(NOW + timedelta(minutes=2))
     actual = rollup(minute_of(slot))
     assert (actual.open, actual.waiting, actual.succeeded) == (False, 0, 1)
+
+
+def test_during_a_backlog_old_minutes_are_computed_less_often():
+    slot = NOW - timedelta(minutes=30)
+    add_runs([past_run(slot, RunState.RUNNING, timedelta(0))])
+    with db.transaction() as session:
+        session.execute(update(Run).values(state=RunState.SUCCEEDED, finished_at=NOW))
+    add([past_run(NOW, RunState.QUEUED) for _ in range(rollups.MAX_WATCHED_RUNS)])
+    compute_rollups(NOW + timedelta(seconds=5))
+    assert rollup(minute_of(slot)).open
+    compute_rollups(NOW + timedelta(minutes=2))
+    assert rollup(minute_of(slot)).succeeded == 1
 
 
 def test_a_minute_with_many_runs_is_computed_less_often():

@@ -1,20 +1,22 @@
 """The pages Overview, Incidents and System."""
 
+import html
 import re
 from datetime import timedelta
 from uuid import UUID
 
 import pytest
-from sqlalchemy import insert, update
+from sqlalchemy import delete, insert, update
 from support import past_runs
 from support.browsing import Tags, add_node, fail_all, record
+from support.firing import compute_rollups
 from support.system_problems import age_processes
 
 from app import clock, db, forecast, messages
 from app.enums import IncidentKind, RunState
 from app.models import Duration, Incident, Node, Rollup, Run, Target, Task
 from app.monitoring import causes, incidents, nodes
-from app.monitoring.statistics import durations
+from app.monitoring.statistics import durations, rollups
 from app.tasks.system import system_tasks
 from beat.chores.obstacles import find_obstacles
 
@@ -324,3 +326,33 @@ def test_incidents_of_resumed_and_deleted_tasks_are_no_longer_shown(browser, cli
     assert "1 task is healthy" in overview.text
     assert overview.headers["X-Incidents"] == "0"
     assert "No open incidents" in browser.get("/incidents").text
+
+
+@pytest.mark.parametrize("period", ["7d", "24h", "1h"])
+def test_the_number_of_failed_runs_agrees_with_the_list_that_it_links_to(browser, register, still_clock, period):
+    task_id, now = UUID(register()["id"]), clock.now()
+    slots = [now - timedelta(minutes=minutes) for minutes in (30, 600, 3_000, 20_000)]
+    past_runs.add([past_runs.past_run(slot, RunState.QUEUED, task_id=task_id) for slot in slots])
+    with db.transaction() as session:
+        rollups.reopen(session, slots)
+    compute_rollups()
+    expected = {"1h": 1, "24h": 2, "7d": 3}[period]
+    assert f"0 of 0 failed<br>{expected} not counted yet" in browser.get(f"/?period={period}").text
+    fail_all()
+    still_clock.advance(rollups.MIN_INTERVAL + 1)
+    compute_rollups()
+    tile = re.search(r'href="([^"]+)"><span>Succeeded.*?<small>(.*?)</small>', browser.get(f"/?period={period}").text)
+    assert tile[2] == f"{expected} of {expected} failed"
+    assert browser.get(html.unescape(tile[1])).text.count('class="opens"') == expected
+
+
+def test_the_overview_promises_no_punctual_starts_once_the_worker_is_gone(browser, register):
+    register(schedule={"type": "cron", "expression": "0 12 * * *"})
+    add_node("beat", role="active", buckets=[0])
+    add_node("worker", queues=["default"], processes=2, running=0)
+    add_node("worker", "other", queues=["other"], processes=2, running=0)
+    forecast.store()
+    assert "no late start expected" in browser.get("/").text
+    with db.transaction() as session:
+        session.execute(delete(Node).where(Node.name == "worker@test"))
+    assert "no late start expected" not in browser.get("/").text
