@@ -127,6 +127,11 @@ def save(session: Session, now: datetime, name: str, fields: Mapping[str, Any]) 
     return is_new
 
 
+def lock(session: Session, name: str) -> Limit | None:
+    """Lock a limit, so that it stays as it is until `save`. Return None if it does not exist."""
+    return session.get(Limit, name, with_for_update=True)
+
+
 def remove(session: Session, now: datetime, name: str) -> None:
     """Delete a limit. Its waiting runs start as fast as workers execute them.
 
@@ -134,7 +139,7 @@ def remove(session: Session, now: datetime, name: str) -> None:
     """
     if name.startswith(RETRY_PREFIX):
         raise errors.Forbidden("This limit keeps retried runs from delaying others. It cannot be deleted.")
-    limit = session.get(Limit, name, with_for_update=True)
+    limit = lock(session, name)
     if limit is None:
         raise errors.NotFound("There is no such limit.")
     audit_log.record(session, now, Action.DELETE, [limit], [(audit_log.snapshot(limit), None)])
