@@ -10,6 +10,7 @@ from app import db, schemas
 from app.models import Node
 from app.monitoring import nodes
 from app.notifications import contacts, deliveries
+from app.queries import task_webhooks
 from web.access import auth
 from web.schemas.notifications import NotificationTestSchema
 from web.ui import form_values
@@ -23,7 +24,8 @@ def notifications() -> flask.Response:
     with auth.transaction() as session:
         channels, defaults = nodes.channels(session), contacts.defaults(session)
         recent = deliveries.recent(session, db.now(session))
-    return page("notifications", channels=channels, defaults=defaults, deliveries=recent)
+        webhooks = task_webhooks.find(session, recent)
+    return page("notifications", channels=channels, defaults=defaults, deliveries=recent, webhooks=webhooks)
 
 
 @blp.post("/notifications/test")

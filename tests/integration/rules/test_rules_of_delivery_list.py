@@ -1,0 +1,30 @@
+"""The list of deliveries names the receiver of a task's own webhook."""
+
+import pytest
+from support import receivers, routes
+from support.browsing import KEY
+
+
+@pytest.fixture
+def system_settings():
+    return {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on"}
+
+
+@pytest.fixture
+def receiver():
+    with receivers.sink() as server:
+        yield server
+
+
+@pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_a_delivery_names_the_task_and_the_host_of_its_webhook(system, app, receiver, shard_count):
+    notify = {"webhook": f"http://127.0.0.1:{receiver.server_port}/secret-path"}
+    task = system.create(name="backup", target="debug.fail", notify=notify, shard=shard_count - 1)
+    system.call("POST", "/notifications/test", json={"task_id": task["id"]})
+    system.run_until(lambda: len(receiver.posts) == 2)
+    browser = routes.sign_in(app, KEY)
+    page = browser.get("/notifications").text
+    assert page.count(">127.0.0.1 by webhook, for backup<") == 2
+    assert "secret-path" not in page
+    system.call("PATCH", f"/tasks/{task['id']}", json={"notify": None})
+    assert browser.get("/notifications").text.count(">An earlier webhook, for backup<") == 2
