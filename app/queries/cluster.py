@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache, partial
 
-from sqlalchemy import Select, func, select
+from sqlalchemy import Select, func, select, text
 from sqlalchemy.orm import Session
 from sqlalchemy.orm.attributes import set_committed_value
 
@@ -183,17 +183,23 @@ def api_keys(session: Session, *, limit: int, after: str | None) -> Page[ApiKey]
     return page
 
 
-def audit(
+def audit(  # noqa: PLR0913 - one for each filter
     session: Session,
     *,
     since: datetime | None = None,
     until: datetime | None = None,
+    user: str | None = None,
     limit: int,
     after: str | None,
     **column_values: str,
 ) -> Page[AuditEntry]:
-    """Return entries of the audit log, newest first, whose columns match all values in `column_values`."""
+    """Return entries of the audit log, newest first, whose columns match all values in `column_values`.
+
+    `user` is the id of an actor, or a part of its name.
+    """
     query = select(AuditEntry).filter_by(**{name: value for name, value in column_values.items() if value})
+    if user:
+        query = query.where(AuditEntry.actor.in_(_actor_ids(session, user)))
     if since:
         query = query.where(AuditEntry.at >= since)
     if until:
@@ -211,6 +217,26 @@ def audit(
     return pagination.merge(pages, order, limit)
 
 
+def _actor_ids(session: Session, user: str) -> set[str]:
+    found = [row for rows in shards.ask_each(session, lambda shard: shard.execute(_ACTORS).all()) for row in rows]
+    if any(row.actor == user for row in found):
+        return {row.actor for row in found if user in {row.actor, row.actor_name}}
+    return {row.actor for row in found if user.casefold() in row.actor_name.casefold()}
+
+
 def audit_order() -> Order:
     """Return the order of the audit log. Each shard has its own range of ids, so only the times can be compared."""
     return LATEST_ENTRY if shards.others() else NEWEST_ENTRY
+
+
+# Names have no index. This skips through the index of the ids, and reads the latest entry of each.
+_ACTORS = text("""
+    WITH RECURSIVE latest AS (
+        (SELECT actor, actor_name FROM audit ORDER BY actor DESC, id DESC LIMIT 1)
+        UNION ALL
+        SELECT earlier.* FROM latest, LATERAL (
+            SELECT actor, actor_name FROM audit WHERE actor < latest.actor ORDER BY actor DESC, id DESC LIMIT 1
+        ) AS earlier
+    )
+    SELECT actor, actor_name FROM latest
+""")

@@ -286,7 +286,7 @@ def test_a_key_can_be_created_used_and_revoked_without_reading_the_documentation
         other.sign_in(key)
         assert "API keys" not in other.open("/").content()
         page.locator("tr", has_text=name).get_by_role("button", name="Revoke").click()
-        page.get_by_role("button", name="Revoke this key").click()
+        page.get_by_role("button", name=f"Revoke key {name}").click()
         expect(page.get_by_text(f"Key {name} revoked.")).to_be_visible()
         assert key not in page.content()
         # Not a navigation, because the open page reloads itself when its session ends, which would abort it.

@@ -98,6 +98,17 @@ def _key_holder() -> Actor | None:
     return identity.holder(key, Via.PAGE)
 
 
+def end_reason() -> str | None:
+    """Return why the session of this browser's key has ended, or None if it has not."""
+    if "key" not in flask.session or _key_holder():
+        return None
+    key_id = flask.session["key"]
+    key = None if key_id == identity.ADMINISTRATOR else identity.cache.get(key_id)
+    if key is None or api_keys.is_valid(key, clock.now()):
+        return "Your session has ended"
+    return "Your API key has been revoked" if key.revoked_at else "Your API key has expired"
+
+
 def start(text: str) -> bool:
     """Start a session for the holder of a key. Return False if the key is invalid."""
     actor_ = identity.actor_of_key(text, Via.PAGE)

@@ -33,7 +33,7 @@ def sign_in() -> flask.typing.ResponseReturnValue:
     if back and not wrong and sessions.is_renewable():
         return single_sign_on.renewal_page(back, unsaved)
     back = safe_address(back) or flask.url_for("ui.overview")
-    values = {"wrong": wrong, "expired": False, "back": back, "unsaved": unsaved}
+    values = {"wrong": wrong, "expired": False, "back": back, "unsaved": unsaved, "ended": sessions.end_reason()}
     return page("sign_in", status=401 if wrong else 200, **values)
 
 

@@ -150,11 +150,13 @@ def test_a_session_ends_when_its_key_is_revoked_or_after_a_week(client, visitor,
     [key, *_] = client.get("/api/v1/keys").json["items"]
     client.delete(f"/api/v1/keys/{key['id']}")
     assert guest.get("/tasks").status_code == 303
+    assert "Your API key has been revoked." in guest.get("/tasks", follow_redirects=True).text
     other = visitor("viewer")
     assert other.get("/tasks").status_code == 200
     with other.session_transaction() as session:
         session["since"] -= sessions.MAX_AGE.total_seconds() + 1
     assert other.get("/tasks").status_code == 303
+    assert "Your session has ended." in other.get("/tasks", follow_redirects=True).text
 
 
 def test_sign_in_clears_the_previous_session(browser, client):

@@ -8,15 +8,18 @@ import flask
 from app import db, errors, queries, schemas
 from app.access import api_keys
 from app.enums import Action, Subject
+from app.runs import limits
 from app.schemas import meanings
-from punctual.errors import error_lines
 from web.access import auth, identity
 from web.incoming import lists
 from web.schemas import access
-from web.ui import form_values, rendering
+from web.ui import form_values, once, refusals, rendering
 from web.ui.rendering import blp, page, redirect
 
 LIMIT = 50
+
+KEY_LABELS = {"labels": "Labels", "queues": "Queues", "expires_at": "Expires"}
+AUDIT_LABELS = {"actor": "User", "subject": "Type", "subject_id": "ID", "since": "From", "until": "To"}
 
 
 @blp.get("/keys")
@@ -29,13 +32,22 @@ def all_keys() -> flask.Response:
 def create_key() -> flask.Response:
     """Create a key and show it once. If the input is invalid, show the form again with the errors."""
     form = flask.request.form
-    try:
+    created: list[api_keys.NewKey] = []
+
+    def create() -> str:
         fields = schemas.load(access.NewKeySchema(), _to_json(form))
         with auth.transaction() as session:
-            new_key = api_keys.create(session, db.now(session), fields)
+            created.append(api_keys.create(session, db.now(session), fields))
+        return created[0].key.name  # the result is stored, so it must not be the secret
+
+    try:
+        name = once.act(create)
     except errors.Invalid as exc:
-        return _keys(status=422, problems=error_lines(exc.errors), typed=form)
-    response = _keys(made=new_key)
+        return _keys(status=422, problems=refusals.lines(exc.errors, KEY_LABELS), typed=form)
+    if not created:
+        message = f"Key {name} was already created. If you have not copied it, revoke it and create another."
+        return redirect(message, flask.url_for("ui.all_keys"), "lasting")
+    response = _keys(made=created[0])
     response.headers["Cache-Control"] = "no-store"  # the browser's Back button must not show the key again
     return response
 
@@ -83,7 +95,8 @@ def _keys(status: int = 200, **values: Any) -> flask.Response:
     with auth.transaction() as session:
         now = db.now(session)
         keys = queries.api_keys(session, limit=LIMIT, after=flask.request.args.get("after"))
-    return page("keys", status, keys=keys, now=now, **values)
+        deleted_limits = limits.unknown_names(session, {key.limit for key in keys.items if key.limit})
+    return page("keys", status, keys=keys, now=now, deleted_limits=deleted_limits, **values)
 
 
 @blp.get("/audit")
@@ -91,8 +104,9 @@ def audit() -> flask.Response:
     """List the changes that users and apps made, with old and new values."""
     zone = rendering.zone().key
     query = form_values.with_instants(rendering.query_parameters(), zone)
-    filters, problems = form_values.filters(access.AuditQuerySchema(), query)
-    entries = lists.read(queries.audit, filters | {"limit": LIMIT}, lists.ENTRIES, fresh=True)
+    filters, problems = form_values.filters(access.AuditQuerySchema(), query, **AUDIT_LABELS)
+    filters |= {"limit": LIMIT, "user": filters.pop("actor", None)}
+    entries = lists.read(queries.audit, filters, "Narrow the list by user, ID or time.", fresh=True)
     return page(
         "audit",
         entries=entries,

@@ -73,8 +73,8 @@ VERBS: dict[str, str] = {
 SECONDS = {".".join(field.path) for field in plain.FIELDS.values() if field.is_duration}
 TIMES = {"starts_at", "ends_at", "resumes_at", "slot"}
 
-NEW_OBJECT_FIELDS = ("role", "labels", "queues", "holidays", "weekend")
-"""Fields that the audit page shows for a new key or calendar. The audit log itself has all fields."""
+OBJECT_TITLES = {"concurrency": "Concurrent runs", "per_second": "Starts per second", "expires_at": "Expires"}
+"""The labels of the fields of keys, limits and calendars, where they differ from the names."""
 
 _BOUNDARY = re.compile(r"[/\s?&,]")
 
@@ -125,11 +125,12 @@ def audit_lines(entry: AuditEntry) -> list[Line]:
         return _task_lines(entry)
     names = list(after)
     if entry.action == Action.CREATE:
-        names = [name for name in NEW_OBJECT_FIELDS if after.get(name)]
+        names = [name for name in after if after[name] and name != "name"]
     lines = []
     for name in names:
         old = "" if before.get(name) is None else filters.plain(before[name])
-        lines.append(Line(name, old, filters.plain(after[name])))
+        title = OBJECT_TITLES.get(name, name.replace("_", " ").capitalize())
+        lines.append(Line(title, old, filters.plain(after[name])))
     return lines
 
 
