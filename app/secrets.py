@@ -1,5 +1,6 @@
 """Who may receive the secrets that tasks can use, and which secrets are masked in which texts."""
 
+import threading
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 
@@ -17,6 +18,7 @@ class Searches:
 
     def __init__(self, in_results: set[Secret], own: set[Secret]) -> None:
         self.in_results = in_results
+        self.own = own
         self.output = Search(in_results | own, finds_pieces=True)
         """For output, errors and logs."""
 
@@ -33,6 +35,8 @@ class Searches:
 
 _searches: dict[int, tuple[settings.Settings, Searches]] = {}
 """The result of `searches` by the id of its settings. They are kept, so that no other object gets this id."""
+
+_addition_lock = threading.Lock()
 
 
 class SecretRefused(ValueError):
@@ -117,6 +121,15 @@ def mask_result(text: str, length: int | None = None) -> str:
 def searches() -> Searches:
     known = _searches.get(id(settings.load()))
     return known[1] if known else read_all()
+
+
+def add_variables(variables: Mapping[str, str]) -> None:
+    """Mask the secret values among these variables from now on, like the secrets of tasks."""
+    found = set(parts.of_variables(variables))
+    with _addition_lock:
+        config, known = settings.load(), searches()
+        if not found <= known.in_results:
+            _searches[id(config)] = config, Searches(known.in_results | found, known.own)
 
 
 def read_all() -> Searches:

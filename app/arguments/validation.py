@@ -6,6 +6,7 @@ from typing import Any
 
 from app import settings
 from app.outgoing import safe_http
+from punctual.execution import project_targets
 
 Arguments = Mapping[str, Any]
 Errors = Iterator[tuple[str, str]]
@@ -109,6 +110,16 @@ def request_errors(arguments: Arguments) -> Errors:
         yield "headers", 'headers must be an object of strings, such as {"Accept": "text/html"}.'
     elif reserved := [name for name in headers or () if RESERVED_HEADERS.fullmatch(name)]:
         yield "headers", f"headers must not contain {', '.join(reserved)}: Punctual sets it."
+
+
+def management_errors(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the errors of a project's management command. Its run also finds shortened options."""
+    if not project_targets.command_of(target.partition("/")[2]):
+        return {}
+    refused, message = project_targets.REFUSED_OPTIONS, [project_targets.OPTIONS_REFUSAL]
+    if any(str(each).partition("=")[0] == f"--{name}" for each in args for name in refused):
+        return {"args": message}
+    return {"kwargs": {name: message}} if (name := next(filter(kwargs.__contains__, refused), None)) else {}
 
 
 def program_errors(arguments: Arguments) -> Errors:

@@ -23,6 +23,7 @@ from kombu.transport.redis import GlobalKeyPrefixMixin
 import punctual
 from app import errors, settings
 from app.broker import queue_names, tls
+from app.broker.registry import Registry
 from app.db import shards
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE, async_queue
 from app.process import liveness
@@ -138,6 +139,8 @@ class _App(Celery):  # type: ignore[misc]
 
     Celery's settings prefer these variables if they are read as attributes, but not if they are read as keys.
     """
+
+    registry_cls = Registry
 
     def connection_for_write(self, url: str | None = None, **options: Any) -> Any:
         url = url or self.conf.first("broker_write_url", "broker_url")

@@ -16,8 +16,9 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import NamedTuple
 
-from app.messages import LineKey
+from app.messages import COMMAND, LineKey
 from app.monitoring import bottlenecks
+from punctual.execution import project_targets
 
 RESERVE = 0.2
 
@@ -72,7 +73,8 @@ def permitted_load(cores: float, load: float) -> float:
 
 
 def resource_name(line: LineKey) -> str:
-    return line.resource or line.target
+    """Return what the runs of a line compete for. The functions of projects are programs, like commands."""
+    return line.resource or (COMMAND if project_targets.split(line.target) else line.target)
 
 
 @dataclass(eq=False)

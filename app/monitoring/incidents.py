@@ -173,7 +173,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     parameters = rollups.parameters(session, now) | {"minute": minute, "limit": MAX_LATE_TASKS}
     rows = db.execute(session, _FIND_LATE_TASKS, parameters).all()
     served = offers.by_queue(session, now) if rows else {}
-    shortages = capacities.shortages(session, now) if rows else {}
+    shortages = capacities.shortages(session, now, {row.target for row in rows}) if rows else {}
     beats = nodes.present(session, NodeKind.BEAT, now) if rows else []
     snapshot = snapshots.find_old(session) if rows else None
     limit = connection_limits.find_too_low(session.connection().exec_driver_sql) if rows else None
@@ -216,7 +216,7 @@ def _find_cause(
         return causes.NO_CONNECTIONS
     if not offers.is_missing(late.target, served.get(late.queue, ())):
         return causes.late_run_cause(stage, late.queue, served)
-    is_misrouted = any(late.target in offer.targets for offered in served.values() for offer in offered)
+    is_misrouted = any(offer.has(late.target) for offered in served.values() for offer in offered)
     return causes.late_run_cause(stage, late.queue, served, late.target, is_misrouted=is_misrouted)
 
 

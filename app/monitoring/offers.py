@@ -18,6 +18,7 @@ from app.messages import COMMAND, SYSTEM_PREFIX
 from app.models import Machine, Node, StoredOffer, Survey, Target
 from app.monitoring import nodes
 from app.settings.formats import BUILT_IN_TARGET_PATTERN
+from punctual.execution import project_targets
 from punctual.execution.signatures import find_wrapped
 
 Parameter = Mapping[str, Any]
@@ -60,9 +61,13 @@ class Offer:
     machine: str = ""
     """The name of a joined machine, which has its own settings."""
 
+    def has(self, target: str) -> bool:
+        """Return whether the worker has announced a target, or a pattern of a project that covers it."""
+        return project_targets.find_pattern(target, self.targets) is not None
+
     def lacks(self, target: str) -> bool:
         """Return whether the worker is known not to have a target."""
-        if target in self.targets or target.startswith(SYSTEM_PREFIX) or self.is_external(target):
+        if self.has(target) or target.startswith(SYSTEM_PREFIX) or self.is_external(target):
             return False
         return self.is_complete or target in self.former_targets
 
@@ -70,6 +75,8 @@ class Offer:
         """Return whether the worker's settings leave a target to another app."""
         if not self.external_targets:
             return False
+        if project_targets.split(target):
+            return any(fnmatchcase(target, each) for each in self.external_targets if not each.startswith("*"))
         if BUILT_IN_TARGET_PATTERN.fullmatch(target) and (target == COMMAND or target in self.targets):
             return False
         return target.startswith("celery.") or any(fnmatchcase(target, each) for each in self.external_targets)

@@ -19,6 +19,7 @@ from app.schemas import signatures
 from app.settings import hints
 from punctual import schedule_types
 from punctual.celery.calling import sending
+from punctual.execution import project_targets
 from punctual.execution.signatures import find_wrapped
 
 MAX_MESSAGE_LENGTH = 500
@@ -138,9 +139,22 @@ def _name_machines(findings: list[Obstacle], offers: Sequence[Offer]) -> list[Ob
     ]
 
 
+def project_advice(target: str) -> str:
+    """Return how to allow a project's target. An administrator may paste the command, so its texts are checked."""
+    project, _, function = target.partition("/")
+    if not project_targets.FUNCTION.fullmatch(function):
+        function = "MODULE:NAME"
+    hint = settings.command_hint(f"projects set {project} --dir FOLDER --allow {function}")
+    return f"A project must allow it. {hint} Repeat the other options of an existing project."
+
+
 def _missing_target(call: Call, offers: Sequence[Offer]) -> Obstacle:
     if call.target == COMMAND:
         return COMMANDS_OFF
+    if project_targets.split(call.target):
+        message = f"No worker allows {call.target} in queue {call.queue}."
+        remedy = f"If another queue has it, move the task there. {project_advice(call.target)}"
+        return Obstacle(kind=ObstacleKind.UNKNOWN_TARGET, message=message, remedy=remedy)
     broken = sorted(item for offer in offers for item in offer.broken_modules.items())
     for module, problem in broken:
         if call.target.startswith(f"{module}."):

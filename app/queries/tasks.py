@@ -33,7 +33,7 @@ from app.queries import obstacles, pagination
 from app.queries.health import HEALTH_TABLE, STATUS, TaskHealth, from_row
 from app.queries.matching import letter_case, task_search, task_terms
 from app.queries.pagination import Order, Page
-from punctual.execution import signatures
+from punctual.execution import project_targets, signatures
 
 MAX_SORTED = 1_000
 """Maximum number of incidents whose tasks are sorted by urgency."""
@@ -59,8 +59,10 @@ HAS_INCIDENT = Task.id == func.any(_WITH_INCIDENTS)
 """It uses an array of ids, because with `IN` PostgreSQL may compute the health of all tasks first."""
 
 _AVAILABLE = Target.last_seen_at > func.now() - TARGET_TTL
+_PATTERN = func.regexp_replace(Task.target, rf"({project_targets.START})[^_.][^.]*$", r"\1*")
+_OF_TASK = select(func.bool_or(_AVAILABLE)).where(Target.name.in_([Task.target, _PATTERN]))
 _DETAIL = (
-    select(Task, select(_AVAILABLE).where(Target.name == Task.target).label("is_available"), HEALTH_TABLE)
+    select(Task, _OF_TASK.label("is_available"), HEALTH_TABLE)
     .join_from(Task, HEALTH_TABLE, true())
     .where(Task.id == bindparam("task_id"), Task.state != TaskState.DELETED)
 )

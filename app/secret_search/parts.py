@@ -3,7 +3,7 @@
 import base64
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -73,6 +73,11 @@ def find(value: str, depth: int = 0) -> Iterator[Secret]:
     is_compound = any(part.text in value for part in parts) or bool(_URL_IN_TEXT.match(value) or _json_fields(value))
     yield Secret(value, is_compound=is_compound)
     yield from parts
+
+
+def of_variables(variables: Mapping[str, str]) -> Iterator[Secret]:
+    """Yield the values that are secret by their name or form, and the secret parts of the others."""
+    return _of_fields([_Field(name, value, f"{name}=") for name, value in variables.items()], 0)
 
 
 def _parts(text: str, depth: int) -> Iterator[Secret]:

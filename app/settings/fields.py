@@ -7,6 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
 from app import machine
 from app.enums import IncidentKind
+from app.settings.projects import Project
 
 MAX_BUCKETS = 4096
 
@@ -105,6 +106,9 @@ class Fields(BaseModel):
     PUNCTUAL_BROKER_KEY_PREFIX: str = ""
     """The `global_keyprefix` of [your app](docs/guides/celery.md#redis-key-prefix), if Redis is the broker. Punctual
     puts it before all its keys on the broker."""
+    PUNCTUAL_PROJECT_NAME: dict[str, Project] = {}
+    """The [project](docs/guides/own-python.md) `name` as JSON, with `dir`, `allow`, and optionally `python` and
+    `env_file`: `{"dir": "/srv/shop", "allow": ["app.jobs:*"]}`. Only workers need it."""
     PUNCTUAL_SHELL: bool = False
     """Enables the target [`shell.run`](docs/reference/built-in-targets.md#shellrun), which has no sandbox."""
     PUNCTUAL_HTTP_ALLOW_PRIVATE: bool = False
@@ -218,6 +222,10 @@ class Fields(BaseModel):
     PUNCTUAL_RETENTION_DAYS: Annotated[int, Field(ge=0, le=36_500)] = 400
     """Days for which runs are [kept](docs/guides/operating/backup.md#data-retention-how-long-run-history-is-kept). 0
     keeps them forever."""
+    PUNCTUAL_OUTPUT_DAYS: Annotated[int, Field(ge=1, le=36_500)] = 14
+    """Days for which the middle of a [long output](docs/guides/targets.md#long-output) is kept."""
+    PUNCTUAL_OUTPUT_MB: Annotated[int, Field(ge=1)] = 1_000
+    """Compressed megabytes for all long outputs. Above that, the task that uses most loses its oldest."""
     PUNCTUAL_AUDIT_RETENTION_DAYS: Annotated[int, Field(ge=0, le=36_500)] = 400
     """Days for which the audit log is kept, at least 90. 0 keeps it forever."""
     PUNCTUAL_EXPIRE_HISTORY: bool | None = None

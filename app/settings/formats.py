@@ -8,6 +8,8 @@ from urllib.parse import unquote, urlsplit
 
 from pydantic import SecretStr, TypeAdapter, ValidationError
 
+from punctual.execution import project_targets
+
 DATABASE_SCHEMES = ("postgresql+psycopg://", "postgresql://", "postgres://")
 BROKER_SCHEMES = ("amqp://", "amqps://", "redis://", "rediss://", "redis+socket://")
 EXTERNAL_TARGET_PATTERN = re.compile(
@@ -20,9 +22,9 @@ ANY_QUEUE = "*"
 """Stands for the queues that connected apps announce, and for Celery's default queue."""
 
 BUILT_IN_TARGET_PATTERN = re.compile(
-    r"(celery|punctual)\..*|http\.request|shell\.run|debug\.(echo|sleep|fail)", re.DOTALL
+    rf"(celery|punctual)\..*|http\.request|shell\.run|debug\.(echo|sleep|fail)|{project_targets.START}.*", re.DOTALL
 )
-"""The targets of Celery and Punctual, which a pattern that begins with * leaves out."""
+"""The targets of Celery, Punctual and projects, which a pattern that begins with * leaves out."""
 
 APP_DEFAULT_QUEUE = "app:default"
 """The name that tasks and runs use for another app's queue `default`, because Punctual has one of that name too."""

@@ -12,6 +12,7 @@ from app import db, errors, settings
 from app.db import shards
 from app.models import Target
 from app.shards import availability
+from punctual.execution import project_targets
 
 
 def find_targets(session: Session, names: Collection[str]) -> dict[str, Any]:
@@ -32,8 +33,10 @@ def _read_separately(names: Collection[str]) -> dict[str, Any]:
 
 
 def _read(session: Session, names: Collection[str]) -> dict[str, Any]:
-    rows: Any = db.execute(session, _TARGETS, {"names": list(names)})
-    return {row.name: row for row in rows}
+    """Return the row of each target, or of the pattern that covers it."""
+    wanted = {pattern for name in names for pattern in project_targets.patterns_for(name)}
+    rows = {row.name: row for row in db.execute(session, _TARGETS, {"names": list(wanted)})}
+    return {name: rows[pattern] for name in names if (pattern := project_targets.find_pattern(name, rows))}
 
 
 _TARGETS = select(Target.__table__).where(Target.name == any_(bindparam("names", type_=ARRAY(Text()))))

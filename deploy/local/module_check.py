@@ -79,14 +79,16 @@ def _check(env: Mapping[str, str]) -> tuple[dict[str, Any], str, str]:
     """Return the last report of one process, its output, and a description of its end."""
     # no pipes, because a program that a module starts could keep them open
     with tempfile.NamedTemporaryFile() as report, tempfile.TemporaryFile() as log:
-        ending = _execute([*launcher.argv("check-modules"), report.name], env, log.fileno())
+        ending = execute([*launcher.argv("check-modules"), report.name], env, log.fileno())
         log.seek(0)
         return json.loads(report.read() or "{}"), log.read().decode(errors="replace"), ending
 
 
-def _execute(argv: list[str], env: Mapping[str, str], log: int) -> str:
-    """Run the check, and describe its end."""
-    with subprocess.Popen(argv, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0) as check:
+def execute(argv: list[str], env: Mapping[str, str], log: int, cwd: str | None = None) -> str:
+    """Run a check, and describe its end."""
+    with subprocess.Popen(
+        argv, env=env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+    ) as check:
         try:
             return f"ended with code {check.wait(TIMEOUT)}"
         except subprocess.TimeoutExpired:

@@ -29,7 +29,7 @@ def main() -> int:
     parser.add_argument(
         "--check",
         action="store_true",
-        help="only check code, settings and stored tasks; exit with 1 if something would break",
+        help="only check code, settings, projects and stored tasks; exit with 1 if something would break",
     )
     parser.add_argument("--yes", action="store_true", help="do not ask on a terminal if tasks would break")
     options = parser.parse_args()

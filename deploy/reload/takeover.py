@@ -119,6 +119,8 @@ class Reloader:
             offer = offer | {"queues": config.queues or [DEFAULT_QUEUE, CALLS_QUEUE]}
         try:
             found = task_check.compare(self.config.settings, offer, pids, config.settings.PUNCTUAL_CHANNEL_NAME)
+            if request is control.Request.CHECK:
+                found.new.extend(task_check.check_calls(self.config.settings, config, pids))
         except Exception as exc:  # no stored task may keep a correction from being deployed
             problem = task_check.describe_failure(exc)
             if request is control.Request.CHECK:

@@ -13,7 +13,7 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from app import errors, machine, models
-from app.enums import TaskState
+from app.enums import NodeKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Node, Task
 from app.monitoring import nodes, obstacle, offers
@@ -25,6 +25,8 @@ from app.queries.obstacles import Cause, Example
 from app.settings import Settings
 from deploy.local import supervisor
 from deploy.local.databases import database
+from deploy.local.settings.configuration import Configuration
+from deploy.reload import call_check
 from punctual.execution import output
 from punctual.text import wording
 
@@ -81,6 +83,21 @@ def compare(
     return Comparison(_describe(new, BREAKS), _describe(remaining, "still cannot run"))
 
 
+def check_calls(present: Settings, config: Configuration, pids: Collection[int | None]) -> list[str]:
+    """Return a line for each function that this machine could not call with the new settings. May raise Unavailable."""
+    calls = call_check.Calls(config)
+    for url in present.database_urls:
+        with database.reading(url) as session:
+            own = {queue for node in _own_workers(session, pids) for queue in node.details["queues"]}
+            calls.read(session, config.queues or own or [DEFAULT_QUEUE])
+    return _describe(calls.check(), BREAKS)
+
+
+def _own_workers(session: Session, pids: Collection[int | None]) -> list[Node]:
+    workers = session.scalars(select(Node).where(Node.kind == NodeKind.WORKER))
+    return [node for node in workers if nodes.host(node.name) == machine.name() and node.details.get("pid") in pids]
+
+
 def _setup(present: list[Offer], channels: Collection[str] | None) -> preview.Setup:
     """Return the workers and channels to judge. A joined machine judges only its queues, and knows no channels."""
     if not machine.joined_name():
@@ -125,8 +142,8 @@ def _replace(session: Session, present: Mapping[str, Offer], new: Offer, pids: C
     """Return the offers after a reload. Workers of other machines stay."""
     others = dict(present)
     queues: set[str] = set()
-    for node in session.scalars(select(Node).where(Node.name.in_(present))).all():
-        if nodes.host(node.name) == machine.name() and node.details.get("pid") in pids:
+    for node in _own_workers(session, pids):
+        if node.name in present:
             old = others.pop(node.name)
             queues.update(new.queues or old.queues or ())
             queues.update(_queues_of_targets(session, set(old.external_targets) - set(new.external_targets)))

@@ -11,7 +11,7 @@ from deploy.local import data_folder
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, report_errors
 from deploy.service import accounts, units
-from deploy.stored_settings import channels, secrets
+from deploy.stored_settings import channels, projects, secrets
 from punctual.cli import local_server
 
 LOOPBACK_NAMES = {"localhost", "127.0.0.1", "::1"}
@@ -29,9 +29,9 @@ def _default_folder(url: str | None) -> Path:
         )
     if url and not data_folder.is_joined(data) and not _is_served_from(data, url):
         raise StartError(
-            f"PUNCTUAL_URL or --url names another server than that of {data.resolve()}. Secrets and channels cannot be"
-            " set over the API. Run this command in the server's folder on its machine, or name its data folder with"
-            " --data. With separate processes, set their variables"
+            f"PUNCTUAL_URL or --url names another server than that of {data.resolve()}. Secrets, channels and"
+            " projects cannot be set over the API. Run this command in the server's folder on its machine, or name its"
+            " data folder with --data. With separate processes, set their variables"
         )
     return data
 
@@ -52,16 +52,25 @@ def _address(url: str) -> tuple[str | None, int | None]:
     return ("localhost" if parts.hostname in LOOPBACK_NAMES else parts.hostname), parts.port
 
 
+def _run_for_projects(data: Path, options: argparse.Namespace) -> int:
+    if options.action == "set":
+        return projects.set_project(data, options.name, options.project)
+    if options.action == "unset":
+        return projects.unset_project(data, options.name)
+    return projects.list_projects(data, as_json=options.json)
+
+
 @report_errors
 def main() -> int:
     """Run the command. `punctual.cli.commands.stored_settings` has checked the arguments, and has their help."""
     parser = argparse.ArgumentParser()
-    parser.add_argument("kind", choices=("secrets", "channels"))
+    parser.add_argument("kind", choices=("secrets", "channels", "projects"))
     parser.add_argument("action", choices=("list", "set", "unset"))
     parser.add_argument("name", nargs="?")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--host", action="append", default=[])
     parser.add_argument("--default", action=argparse.BooleanOptionalAction)
+    parser.add_argument("--project")
     parser.add_argument("--data", type=locations.path)
     parser.add_argument("--url")
     options = parser.parse_args()
@@ -70,6 +79,8 @@ def main() -> int:
         accounts.leave_root(data)
         if data.is_dir():
             os.scandir(data).close()  # another account's folder would otherwise look as if it had no settings
+        if options.kind == "projects":
+            return _run_for_projects(data, options)
         if options.action == "list":
             return secrets.list_secrets(data, as_json=options.json)
         if options.kind == "channels":

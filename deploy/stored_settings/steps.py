@@ -1,4 +1,4 @@
-"""The steps that secrets and channels share, from the check of the environment to the reload."""
+"""The steps that secrets, channels and projects share, from the check of the environment to the reload."""
 
 import os
 import sys

@@ -8,7 +8,6 @@ from typing import Any
 from celery import Task
 from celery.app.autoretry import add_autoretry_behaviour
 
-from app.messages import COMMAND
 from punctual.execution import django_connections
 from workers.attempt import coroutines, isolation, run_context
 
@@ -76,12 +75,17 @@ def only_waits(task: Any) -> bool:
     return bool(getattr(task, "only_waits", False))
 
 
+def runs_program(task: Any) -> bool:
+    """Return whether a target only starts a program, and waits for it."""
+    return bool(getattr(task, "runs_program", False))
+
+
 def is_supervised(task: Any) -> bool:
     """Return whether an event loop supervises this target in a thread or as a program."""
-    return not is_async(task) and (task.name == COMMAND or bool(getattr(task, "threaded", False)))
+    return not is_async(task) and (runs_program(task) or bool(getattr(task, "threaded", False)))
 
 
 @cache
 def needs_thread(task: Any) -> bool:
     """Return whether this target would block an event loop."""
-    return not is_async(task) and task.name != COMMAND
+    return not is_async(task) and not runs_program(task)

@@ -12,7 +12,7 @@ WORKERS = Path(__file__).parents[1]
 INTERNAL_FOLDERS = (WORKERS, WORKERS.parent / "app", WORKERS.parent / "punctual", *celery.__path__, *asyncio.__path__)
 HIDDEN_FOLDERS = tuple(f"{folder}/" for folder in INTERNAL_FOLDERS)
 ALWAYS_SHOWN = str(WORKERS / "targets/debug.py")
-TARGETS_WITHOUT_TRACEBACK = {str(WORKERS / "targets/http.py"), str(WORKERS / "targets/shell.py")}
+TARGETS_WITHOUT_TRACEBACK = {str(WORKERS / f"targets/{name}.py") for name in ("http", "projects", "shell")}
 """Targets whose errors have no traceback, because none of the user's code was involved."""
 
 

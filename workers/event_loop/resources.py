@@ -38,7 +38,7 @@ _shortages: dict[str, tuple[float, int]] = {}
 
 def kind(target: str) -> wire.Kind:
     """Return the kind of process for the runs of a target."""
-    if target == COMMAND:
+    if target == COMMAND or task_class.runs_program(celery_app.tasks.get(target)):
         return wire.Kind.COMMANDS
     return wire.Kind.THREADS if _is_threaded(target) else wire.Kind.ASYNC
 

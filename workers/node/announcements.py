@@ -24,12 +24,13 @@ from app.models import Target
 from app.monitoring import bottlenecks, nodes, offers
 from app.monitoring.bottlenecks import Capacity
 from app.obstacles import files
-from punctual.execution import signatures
+from punctual.execution import project_targets, signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.event_loop.parent.pool import loops
 from workers.node import readiness
 from workers.node.drain import drain
 from workers.pool import requests, sizing
+from workers.targets import projects
 
 TARGETS_INTERVAL = 15
 """Seconds between two announcements of this worker's targets; see nodes.TARGET_TTL."""
@@ -125,7 +126,30 @@ def _offer(rows: Iterable[Mapping[str, Any]], module_problems: Mapping[str, str]
 
 def _target_rows(targets: Iterable[Any]) -> list[dict[str, Any]]:
     """Describe the targets for clients, which are neither Celery's own tasks nor Punctual's internal ones."""
-    return [_target_row(task) for task in targets if not task.name.startswith(("celery.", messages.SYSTEM_PREFIX))]
+    rows = {pattern: _pattern_row(pattern) for pattern in projects.patterns()}
+    for task in targets:
+        if not task.name.startswith(("celery.", messages.SYSTEM_PREFIX)):
+            rows[task.name] = _target_row(task)
+    return list(rows.values())
+
+
+def _pattern_row(pattern: str) -> dict[str, Any]:
+    """Describe a pattern of a project. Only a run finds out the parameters."""
+    project, _, function = pattern.partition("/")
+    kind = "A management command" if project_targets.command_of(function) else "A function"
+    if function.endswith("*"):
+        kind = "Replace * with the name of a function"
+    return {
+        "name": pattern,
+        "queue": DEFAULT_QUEUE,
+        "signature": "(...)",
+        "parameters": None,
+        "is_async": False,
+        "is_supervised": True,
+        "is_batchable": True,
+        "own_time_limit": None,
+        "documentation": f"{kind} of the project {project}.",
+    }
 
 
 def store_targets(session: Session, rows: Iterable[dict[str, Any]], *, describes: bool = True) -> None:

@@ -75,7 +75,7 @@ class Sweeper:
         queues = {*announcements.queues(), *self.unavailable} - settings.load().external_queues
         began = clock.monotonic()
         try:
-            lines = [line for line in self.searches.find_lines(queues) if line.target in celery_app.tasks]
+            lines = [line for line in self.searches.find_lines(queues) if celery_app.tasks.get(line.target)]
         finally:
             self.searched_at = clock.monotonic()
             self.search_time = self.searched_at - began

@@ -1,4 +1,4 @@
-"""`call` of `shell.run`: calls a function with a project's own Python. See `punctual.execution.own_python`."""
+"""Calls a function with a project's own Python, for projects and `shell.run`. See `punctual.execution.own_python`."""
 
 import asyncio
 import dataclasses
@@ -15,34 +15,12 @@ from typing import Any
 import punctual
 from app import errors, redaction, secrets
 from punctual.execution import excerpts, results
-from punctual.execution.own_python import LAUNCHER, MARKS, OUTCOME, REQUEST, RUN, STACK
+from punctual.execution.own_python import LAUNCHER, MARKS, OUTCOME, PYTHON_ADVICE, REQUEST, RUN, SCRIPT, STACK
 from punctual.types import Json
 from workers.attempt import output, run_context
 from workers.attempt.tracebacks import RemoteError
 from workers.targets import commands, script_folders
 from workers.targets.commands import ProgramFailed, ProgramLost, Stream
-
-SCRIPT = """\
-if __name__ in ("__main__", "__mp_main__"):
-    import os, sys
-    if sys.version_info < (3, 11):
-        sys.exit("Python %d.%d is too old" % sys.version_info[:2])
-    folder, path = os.path.dirname(__file__), sys.path[:]
-    order = path if __name__ == "__main__" else path[1:] + path[:1]  # the project must hide no standard module yet
-    sys.path[:] = [folder] + [each for each in order if each != folder]
-    from punctual.execution.own_python import calling
-    if __name__ == "__main__":
-        calling.main(folder)
-    else:
-        sys.path[:] = path
-        calling.join_run(folder)
-"""
-"""Any Python can parse it, and a shell executes none of its lines. Its folder links to the package `punctual` alone.
-
-`multiprocessing` imports it as `__mp_main__` in each process that is no plain fork.
-"""
-
-PYTHON_ADVICE = "argv must start a Python 3.11 or newer without a script, as .venv/bin/python or `uv run python` does."
 
 RETURNED = "The function returned only afterwards, or left a thread running. Raise the timeout, or end the thread."
 
@@ -80,7 +58,7 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
             (folder / "punctual").symlink_to(Path(punctual.__file__).parent)
             end = await commands.execute([*python, str(folder / LAUNCHER), function], env, cwd, stdout, stderr)
         except OSError as exc:
-            raise ProgramFailed(f"{failure}: {exc}. Check argv and cwd.") from None
+            raise ProgramFailed(f"{failure}: {exc}. Check the project's Python and its folder.") from None
         except asyncio.CancelledError as exc:
             outcome = _read_outcome(folder)
             error = RemoteError(outcome.get("error", {}).get("traceback") or _read_stack(folder))

@@ -8,17 +8,11 @@ from typing import Any, NamedTuple
 
 import punctual
 from app import messages
-from app.arguments import placeholders, shell_scripts, validation
+from app.arguments import placeholders, shell_scripts, validation, variables
 from app.broker.celery_app import celery_app
 from workers.attempt import coroutines, last_success, run_context
 from workers.targets import commands, function_calls, script_folders
 from workers.targets.commands import ProgramFailed, Stream
-
-DEFAULT_VARIABLES = {"PATH": os.defpath, "PYTHONUNBUFFERED": "1"}
-"""Python buffers its output to a pipe, so a script that is stopped would lose its last lines."""
-
-INHERITED_VARIABLES = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR")
-"""The only variables of the worker's environment that a program gets, because others hold secrets."""
 
 SIGPIPE_CODES = (-signal.SIGPIPE, 128 + signal.SIGPIPE)
 """The codes of a program that SIGPIPE has ended, and of a shell that reports this."""
@@ -39,7 +33,7 @@ class _Rules(NamedTuple):
     keep_daemons: bool
 
 
-@celery_app.task(name=messages.COMMAND, batchable=False)  # type: ignore[untyped-decorator]
+@celery_app.task(name=messages.COMMAND, batchable=False, runs_program=True)  # type: ignore[untyped-decorator]
 def run(
     argv: list[str],
     env: dict[str, str] | None = None,
@@ -59,14 +53,11 @@ def run(
 
 
 async def _run(arguments: dict[str, Any], rules: _Rules) -> Any:
-    variables = {}
     if run := run_context.current():
         if placeholders.uses_last_success(arguments):
             run = await last_success.add_values(run)
         arguments = placeholders.fill("shell.run", arguments, run)
-        variables = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()}
-        variables["RUN_ID"] = run.id
-    argv, env, cwd = arguments["argv"], _environment(variables | arguments["env"]), arguments["cwd"]
+    argv, env, cwd = arguments["argv"], variables.of_command(run, os.environ) | arguments["env"], arguments["cwd"]
     if arguments["call"] is not None:
         return await function_calls.call(arguments["call"], argv, env, cwd)
     if runner := shell_scripts.file_runner(argv):
@@ -101,9 +92,3 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None, rule
     if end.killed:
         result["killed"] = list(end.killed)
     return result
-
-
-def _environment(variables: dict[str, str]) -> dict[str, str]:
-    return (
-        DEFAULT_VARIABLES | {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ} | variables
-    )

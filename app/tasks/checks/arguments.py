@@ -19,6 +19,7 @@ from app.schemas import signatures
 from app.settings import hints
 from app.tasks.checks import call_hints, message_options, similar_targets
 from punctual import schedule_types
+from punctual.execution import project_targets
 
 Fields = Mapping[str, Any]
 
@@ -193,20 +194,24 @@ def _mention_machines(messages: Any) -> Any:
 
 
 def _find_parameters(session: Session, target_names: set[str]) -> dict[str, Any]:
-    rows = shards.find_targets(session, target_names).values()
+    rows = shards.find_targets(session, target_names)
     allowed = {name: settings.load().allowed_queues(name) for name in target_names}
     # a worker of ours may have offered another target of this name before the other app did
-    return {row.name: row.parameters for row in rows if not allowed[row.name] or row.queue in allowed[row.name]}
+    return {name: row.parameters for name, row in rows.items() if not allowed[name] or row.queue in allowed[name]}
 
 
 def _target_advice(target: str, finder: similar_targets.Finder) -> str:
     if target == "shell.run":
         return SHELL_ADVICE
     sentences = []
-    if validation.FUNCTION.fullmatch(target):
+    if project_targets.split(target):
+        sentences.append(f"`punctual targets` lists the patterns of all projects. {rules.project_advice(target)}")
+    elif validation.FUNCTION.fullmatch(target):
         sentences.append(call_hints.for_target(target))
     if similar := finder.find(target):
         return " ".join([f"Did you mean {similar}?", *sentences])
+    if project_targets.split(target):
+        return " ".join(sentences)
     return " ".join([*sentences, unknown_target_advice()])
 
 
@@ -224,7 +229,7 @@ def _call_errors(
         if settings.load().external_queue(target):
             return {}  # its app is not connected, so only that app knows its targets
         return {"target": [f"Unknown target {target!r}. {_target_advice(target, finder)}"]}
-    problems = {}
+    problems = validation.management_errors(target, args, kwargs)
     if (parameters := parameters_by_target[target]) is not None:
         names = [parameter["name"] for parameter in parameters]
         may_omit = call["may_omit"] and target not in rules.ALWAYS_COMPLETE

@@ -1,4 +1,4 @@
-"""Errors that lead to `call` of `shell.run`, if a user seems to mean a function in a project's own Python."""
+"""Errors that lead to projects or to `call`, if a user seems to mean a function in a project's own Python."""
 
 import json
 from collections.abc import Mapping
@@ -19,8 +19,8 @@ EXAMPLE = {
 def for_target(target: str) -> str:
     """Return the advice for an unknown target that has the form MODULE:NAME."""
     return (
-        f"To call this function with your project's own Python, use `--call {target} --cwd FOLDER -- PYTHON`,"
-        " which is the argument call of shell.run (docs/guides/own-python.md)."
+        f"To call this function with your project's own Python, run `punctual projects set NAME --allow {target}` on"
+        f" the worker, and use the target NAME/{target} (docs/guides/own-python.md)."
     )
 
 

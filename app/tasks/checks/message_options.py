@@ -5,6 +5,7 @@ from typing import Any
 
 from app import messages, redaction, settings
 from app.enums import SentBy
+from punctual.execution import project_targets
 
 Fields = Mapping[str, Any]
 
@@ -28,7 +29,8 @@ def find_errors(call: Fields) -> dict[str, list[str]]:
         if call["sent_by"] == SentBy.APP:
             advice = f"{target} is not in PUNCTUAL_EXTERNAL_TARGETS, so it has no app. Add it there, or use punctual."
             return {"sent_by": [advice]}
-        if call["message_headers"].keys() - INFORMATIVE_HEADERS and target in WITHOUT_HEADERS:
+        ignores_headers = target in WITHOUT_HEADERS or project_targets.split(target)
+        if call["message_headers"].keys() - INFORMATIVE_HEADERS and ignores_headers:
             advice = f"{target} does not read the headers of its Celery message. Pass the values as arguments."
             return {"message_headers": [advice]}
     return {}

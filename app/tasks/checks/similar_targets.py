@@ -9,6 +9,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app.models import Target
+from punctual.execution import project_targets
 
 MAX_SEARCHES = 20
 """The number of different names in one request that get a suggestion. Each search compares all targets."""
@@ -35,14 +36,26 @@ class Finder:
     def _search(self, typed: str) -> str | None:
         """Compare the functions first, because a long common module would make all its functions similar."""
         function = _function(typed)
-        scores = {}
+        scores = self._complete_patterns(typed)
         for spelling in difflib.get_close_matches(function, self._by_spelling, cutoff=0.75):
-            for name in self._by_spelling[spelling]:
+            for name in filter(project_targets.patterns_for, self._by_spelling[spelling]):
                 score = difflib.SequenceMatcher(None, typed.lower(), name.lower()).ratio()
                 lacks_module = function == typed.lower() or spelling == name.lower()
                 if lacks_module or len(function) >= DISTINCTIVE_LENGTH or score >= MIN_SIMILARITY:
                     scores[name] = (spelling == function, score)
         return max(scores, key=scores.__getitem__, default=None)
+
+    def _complete_patterns(self, typed: str) -> dict[str, tuple[bool, float]]:
+        """Return the scores of the targets that the typed function makes of the patterns of projects."""
+        scores = {}
+        function = re.split("[.:]", typed)[-1]
+        for pattern in self._by_spelling.get("*", ()):
+            name, place = pattern.replace("*", function), pattern.removesuffix(":*")
+            typed_place = typed[: -len(function) - 1].lower()
+            score = difflib.SequenceMatcher(None, typed_place, place.lower()).ratio()
+            if score >= MIN_SIMILARITY and project_targets.find_pattern(name, [pattern]):
+                scores[name] = (True, score)
+        return scores
 
     @cached_property
     def _by_spelling(self) -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""The side of `shell.run`'s `call` that runs in a project's own Python. It may import only the standard library.
+"""The side of a call that runs in a project's own Python. It may import only the standard library.
 
 The worker's side is `workers.targets.function_calls`. The two exchange these files in a temporary folder.
 """
@@ -7,6 +7,28 @@ from contextlib import suppress
 from pathlib import Path
 
 LAUNCHER = "punctual-call.py"
+
+SCRIPT = """\
+if __name__ in ("__main__", "__mp_main__"):
+    import os, sys
+    if sys.version_info < (3, 11):
+        sys.exit("Python %d.%d is too old" % sys.version_info[:2])
+    folder, path = os.path.dirname(__file__), sys.path[:]
+    order = path if __name__ == "__main__" else path[1:] + path[:1]  # the project must hide no standard module yet
+    sys.path[:] = [folder] + [each for each in order if each != folder]
+    from punctual.execution.own_python import calling
+    if __name__ == "__main__":
+        calling.main(folder)
+    else:
+        sys.path[:] = path
+        calling.join_run(folder)
+"""
+"""Any Python can parse it, and a shell executes none of its lines. Its folder links to the package `punctual` alone.
+
+`multiprocessing` imports it as `__mp_main__` in each process that is no plain fork.
+"""
+
+PYTHON_ADVICE = "Name a Python 3.11 or newer without a script, such as .venv/bin/python or `uv run python`."
 
 REQUEST = "request.json"
 """The call. The Python deletes this file, which shows that it has started."""

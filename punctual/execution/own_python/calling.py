@@ -11,14 +11,13 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from datetime import datetime
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
 from punctual import context, exceptions
 from punctual.execution import endings, excerpts, results, tracebacks
-from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, clear, logs
+from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, checking, clear, finding, logs
 from punctual.execution.own_python.stopping import Stop
 from punctual.types import Json
 
@@ -31,13 +30,9 @@ QUIET_WAIT = 1.0
 FAILED_WAIT = 5.0
 """Seconds that background work gets after an error."""
 
-HIDDEN_FILES = (f"{Path(context.__file__).parent}/", f"{Path(inspect.__file__).parent}/asyncio/", "<frozen importlib")
+HIDDEN_FILES = (f"{Path(context.__file__).parent}/", f"{Path(inspect.__file__).parent}/asyncio/", "<frozen ")
 
 _lifetime = ExitStack()
-
-
-class NotFound(Exception):
-    """The module or the function does not exist."""
 
 
 def main(folder_name: str) -> None:
@@ -48,6 +43,8 @@ def main(folder_name: str) -> None:
     # Only now, so that the project's modules hide none that this program needs. Spawned processes get this path too.
     sys.path.insert(0, os.getcwd())  # noqa: PTH109 - the path holds texts
     _prefer_own_programs(request["worker_bin"])
+    if "checks" in request:
+        checking.report(request, folder)
     sys.argv[:] = [request["function"]]
     capture, stop, pid = logs.Capture(), Stop(), os.getpid()
     capture.install()
@@ -55,7 +52,7 @@ def main(folder_name: str) -> None:
     with ExitStack() as cleanup:
         try:
             try:
-                function = _import(request)
+                function = finding.find(request["function"], request)
                 capture.is_importing = False
                 text = results.encode(_call(function, request, stop, cleanup))
             finally:
@@ -126,19 +123,6 @@ def _local_time(text: str, zone: str) -> datetime:
     return time
 
 
-def _import(request: Json) -> Callable[..., Any]:
-    try:
-        return _find(request["function"])
-    except ModuleNotFoundError as exc:
-        exc.msg = f"{exc}. {_describe_place(request)}"
-        raise
-    except NotFound as exc:
-        raise NotFound(f"{exc}. {_describe_place(request)}") from None
-    except SystemExit as exc:
-        advice = 'Put the code of a script under `if __name__ == "__main__":`.'
-        raise ImportError(f"The import raised {exc!r}, so {request['function']} has not run. {advice}") from exc
-
-
 def _call(function: Callable[..., Any], request: Json, stop: Stop, cleanup: ExitStack) -> Any:
     try:
         result = function(*request["args"], **request["kwargs"])
@@ -150,34 +134,6 @@ def _call(function: Callable[..., Any], request: Json, stop: Stop, cleanup: Exit
         return None
     endings.check_result(result)
     return result
-
-
-def _find(name: str) -> Callable[..., Any]:
-    module_name, _, path = name.partition(":")
-    if os.environ.get("DJANGO_SETTINGS_MODULE"):
-        __import__("django").setup()
-    try:
-        __import__(module_name)  # `import_module` would add a frame to tracebacks
-    except ModuleNotFoundError as exc:
-        if f"{module_name}.".startswith(f"{exc.name}."):
-            raise NotFound(f"Cannot find the module {module_name}") from None
-        raise
-    module = sys.modules[module_name]
-    try:
-        function: Callable[..., Any] = attrgetter(path)(module)
-    except AttributeError:
-        file = getattr(module, "__file__", None) or "no file"  # a standard module may hide the project's
-        raise NotFound(f"Cannot find the function {path} in the module {module_name} ({file})") from None
-    if not callable(function):
-        raise NotFound(f"{name} is no function, but has the type {type(function).__name__}")
-    return function
-
-
-def _describe_place(request: Json) -> str:
-    python = request["python"]
-    if not (os.sep in python and sys.executable.endswith(python)):
-        python += f" ({sys.executable})"
-    return f"The Python is {python}, and the directory is {request['directory']}."
 
 
 def _failure(exc: BaseException) -> Json:

@@ -175,7 +175,7 @@ class Worker:
         for name in self.queues:
             if message := self.broker.receive(queue_names.own(name)):
                 if messages.HEADER in message.headers:
-                    if message.headers["task"] in celery_app.tasks:  # a worker without the target drops the message
+                    if celery_app.tasks.get(message.headers["task"]):  # a worker without the target drops the message
                         self.intake.messages.append(_Received(message))
                 else:
                     self._answer(message)

@@ -5,7 +5,7 @@ messages that have not started as soon as the worker stops, instead of after its
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ClassVar
 
@@ -167,6 +167,7 @@ class RunConsumer(QueueConsumer):
 
         def receive(message: Any) -> None:
             try:
+                self._add_strategy(message.headers or {})
                 if self.foreign.is_foreign(message):
                     self.foreign.put_back(message)
                 else:
@@ -177,6 +178,15 @@ class RunConsumer(QueueConsumer):
                 self.dead_letter(message, exc)
 
         return receive
+
+    def _add_strategy(self, headers: Mapping[str, Any]) -> None:
+        """Prepare for the runs of a target that Celery does not list, such as that of a project."""
+        name = headers.get("task")
+        if isinstance(name, str) and name not in self.strategies and self.app.tasks.get(name):
+            self.strategies[name] = partial(self.start_runs, self._refuse_call)
+
+    def _refuse_call(self, message: Any, body: Any, *_: Any) -> None:
+        self.on_unknown_task(body, message, LookupError())
 
     def on_decode_error(self, message: Any, exc: Exception) -> None:
         self.dead_letter(message, exc)

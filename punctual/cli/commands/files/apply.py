@@ -17,7 +17,7 @@ from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
 from punctual.converters.drafts import Conversion, Draft
 from punctual.errors import Rejected
-from punctual.execution import signatures
+from punctual.execution import project_targets, signatures
 
 
 class HasDifferences(CliError):
@@ -72,7 +72,8 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, adopt: b
     has_changed_limits = bool(limits) and _apply_limits(console, limits, plan, dry_run=dry_run)
     result = upload.send(console, plan.tasks, calendars=calendars, dry_run=dry_run, owner=owner, prune=prune)
     _name_adopted(console, result, dry_run=dry_run)
-    unavailable_targets = sorted({draft.fields["target"] for draft in declared_tasks.drafts} - _offered(console))
+    targets, offered = {draft.fields["target"] for draft in declared_tasks.drafts}, _offered(console)
+    unavailable_targets = sorted(each for each in targets if not project_targets.find_pattern(each, offered))
     for target in unavailable_targets:
         console.say(f"no worker offers {target!r} yet")
     has_changes = result.created or result.updated or result.deleted or result.calendars or has_changed_limits

@@ -1,0 +1,70 @@
+"""Sets up Django as the project's `manage.py` does, and calls management commands."""
+
+import runpy
+import sys
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any, NoReturn
+
+from punctual.exceptions import PermanentFailure
+from punctual.execution import project_targets
+
+_has_read: list[Path] = []
+
+
+class NotAllowed(PermanentFailure):
+    """A management command has an option that loads other code."""
+
+
+class _Reached(BaseException):
+    """`manage.py` has made its preparations, and would now execute a command."""
+
+
+def read_manage_py(function: str) -> None:
+    """Execute `manage.py` up to its command, because it may choose the settings, extend `sys.path` or load a file."""
+    script = Path(project_targets.MANAGE).absolute()
+    if _has_read or not script.is_file() or b"django" not in script.read_bytes().lower():  # Flask projects have one too
+        return
+    utility = import_module("django.core.management").ManagementUtility
+    execute, argv = utility.execute, sys.argv[:]
+    utility.execute, sys.argv[:] = _stop, [str(script), project_targets.command_of(function) or function]
+    try:
+        with suppress(_Reached):
+            runpy.run_path(str(script), run_name="__main__")
+    finally:
+        utility.execute, sys.argv[:] = execute, argv
+    _has_read.append(script)
+
+
+def _stop(_utility: object) -> NoReturn:
+    raise _Reached
+
+
+@cache
+def set_up() -> None:
+    __import__("django").setup()
+
+
+class Call:
+    """A management command as a function."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        self.check(*args, **kwargs)
+        return import_module("django.core.management").call_command(self.name, *args, **kwargs)
+
+    def check(self, /, *args: Any, **kwargs: Any) -> None:
+        """Parse the arguments without executing the command. Only its parser knows how options may be shortened."""
+        management = import_module("django.core.management")
+        app = management.get_commands().get(self.name)
+        if app is None:
+            raise management.CommandError(f"Unknown command: {self.name!r}")
+        command = management.load_command_class(app, self.name)
+        command.execute = lambda *_, **options: options
+        parsed = management.call_command(command, *args, **kwargs)
+        if any(parsed.get(name) for name in project_targets.REFUSED_OPTIONS):
+            raise NotAllowed(project_targets.OPTIONS_REFUSAL)
