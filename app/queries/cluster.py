@@ -183,7 +183,7 @@ def api_keys(session: Session, *, limit: int, after: str | None) -> Page[ApiKey]
     return page
 
 
-def audit(  # noqa: PLR0913 - one for each filter
+def audit(
     session: Session,
     *,
     since: datetime | None = None,

@@ -9,8 +9,7 @@ from sqlalchemy.orm import Session
 from app import db, schemas
 from app.models import Node
 from app.monitoring import nodes
-from app.notifications import contacts, deliveries
-from app.queries import task_webhooks
+from app.notifications import contacts, deliveries, task_webhooks
 from web.access import auth
 from web.schemas.notifications import NotificationTestSchema
 from web.ui import form_values

@@ -1,4 +1,4 @@
-"""The list of deliveries names the receiver of a task's own webhook."""
+"""The pages of deliveries, limits, the audit log and the forecast name the tasks of every shard."""
 
 import pytest
 from support import receivers, routes
@@ -28,3 +28,17 @@ def test_a_delivery_names_the_task_and_the_host_of_its_webhook(system, app, rece
     assert "secret-path" not in page
     system.call("PATCH", f"/tasks/{task['id']}", json={"notify": None})
     assert browser.get("/notifications").text.count(">An earlier webhook, for backup<") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shard_count", [2])
+def test_filters_and_the_deletion_of_a_limit_cover_all_shards(system, app):
+    system.call("PUT", "/limits/crm", json={"concurrency": 1})
+    fields = {"limit": "crm", "labels": {"team": "a"}, "schedule": {"type": "cron", "expression": "0 12 * * *"}}
+    for shard in range(2):
+        system.create(name=f"in-shard-{shard}", shard=shard, **fields)
+    browser = routes.sign_in(app, KEY)
+    for address in ("/limits?delete=crm", "/audit?actor=Administr", "/forecast?label=team:a"):
+        page = browser.get(address).text
+        assert ("in-shard-0" in page, "in-shard-1" in page) == (True, True), address
+    assert "2 runs due" in page
