@@ -11,6 +11,7 @@ from typing import Any, BinaryIO, cast
 import flask
 
 from app import clock, db, errors, schemas
+from app.enums import Role
 from app.models import Calendar
 from app.schedules import day_lists
 from app.schedules.day_lists import found_days
@@ -20,7 +21,7 @@ from punctual.errors import flat
 from punctual.text import text_files, wording
 from web.access import auth
 from web.schemas import calendars as calendar_schemas
-from web.ui import rendering
+from web.ui import edits, refusals, rendering
 from web.ui.rendering import blp, page, redirect
 
 MAX_TASKS = 50
@@ -31,7 +32,15 @@ MAX_NAMED = 5
 MAX_MESSAGE = 800
 """The characters of that message, which must fit into a cookie."""
 
-_TOO_LARGE = "A list of days can have up to 1 MiB. Nothing was saved. Go back, and choose a file with fewer years."
+LABELS = {
+    "holidays": "Public holidays",
+    "categories": "Additional holiday categories",
+    "weekend": "Weekend",
+    "closed": "Closed days",
+    "open": "Open days",
+}
+
+_TOO_LARGE = "A list of days can have up to 1 MiB. Nothing was saved. Choose a file with fewer years."
 
 # the form has three lists and some short fields
 rendering.LARGE_FORMS |= dict.fromkeys(
@@ -45,6 +54,13 @@ class Day:
     is_open: bool
     reason: str | None
     """Why it is no ordinary working day or weekend."""
+
+
+@blp.app_template_global()
+def may_edit_calendars() -> bool:
+    """Return whether the user may change calendars. All teams share them, so a restricted key may not."""
+    actor = auth.actor()
+    return auth.may(Role.EDITOR) and actor is not None and not actor.is_restricted
 
 
 @blp.get("/calendars")
@@ -80,7 +96,7 @@ def new_calendar() -> flask.Response:
 
 @blp.post("/new-calendar")
 def create_calendar() -> flask.Response:
-    return _save(None)
+    return _save(None, None)
 
 
 @blp.get("/calendars/<string:name>/edit")
@@ -94,6 +110,7 @@ def edit_calendar(name: str) -> flask.Response:
         "weekend": [calendar_days.WEEKDAYS[day] for day in calendar_days.weekend_of(calendar)],
         "closed": "\n".join(calendar.closed),
         "open": "\n".join(calendar.open),
+        "shown": edits.shown(_comparable(calendars.definition(calendar))),
     }
     return _form(name, typed)
 
@@ -101,8 +118,8 @@ def edit_calendar(name: str) -> flask.Response:
 @blp.post("/calendars/<string:name>/edit")
 def change_calendar(name: str) -> flask.Response:
     with auth.transaction() as session:
-        calendars.get(session, name)
-    return _save(name)
+        current = calendars.definition(calendars.get(session, name))
+    return _save(name, current)
 
 
 @blp.post("/calendars/<string:name>/delete")
@@ -122,7 +139,7 @@ def _weeks(calendar: Calendar, year: int, month: int) -> list[list[Day | None]]:
     return [[day_of(number) if number else None for number in week] for week in weeks]
 
 
-def _save(existing: str | None) -> flask.Response:
+def _save(existing: str | None, current: Mapping[str, Any] | None) -> flask.Response:
     """Save the form, or show its days and the affected tasks. If the input is invalid, show the errors."""
     form = flask.request.form
     typed = form.to_dict() | {"weekend": form.getlist("weekend")}
@@ -139,14 +156,32 @@ def _save(existing: str | None) -> flask.Response:
         # a request without this field does not come from the page, so nobody would see the days
         is_unseen = form.get("seen_days", digest) != digest and not _has_only_plain_dates(typed)
         is_dry = is_unseen or "preview" in form
-        saved = _write(given | days, is_new=existing is None, is_dry=is_dry)
+        saved = _write(_with_unedited(given | days, current), current, is_dry=is_dry)
     except errors.Invalid as exc:
         return _form(existing, typed, _by_field(exc.errors))
+    except edits.Overwrites as exc:
+        sentence = exc.sentence("calendar", [LABELS[name] for name in exc.names])
+        return _form(existing, typed | {"shown": exc.shown}, {"shown": [sentence]})
     if is_dry:
-        return _form(existing, typed | {"seen_days": digest}, preview=saved | {"lists": lists})
+        has_names = any(name for found in lists.values() for name in found.days.values())
+        preview = {"affected_tasks": [], "unchecked_tasks": 0} | saved | {"lists": lists, "has_names": has_names}
+        return _form(existing, typed | {"seen_days": digest}, preview=preview)
     address = flask.url_for("ui.show_calendar", name=saved["name"])
     sentences = [f"Calendar {saved['name']} saved.", *_effect(saved)]
     return redirect(" ".join(sentences)[:MAX_MESSAGE], address, "lasting" if sentences[1:] else "message")
+
+
+def _with_unedited(given: dict[str, Any], current: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Replace the fields that the user has not edited with their current values. Raise Overwrites."""
+    if current is None:
+        return given
+    shown = flask.request.form.get("shown") or edits.shown(_comparable(current))
+    edited = edits.edited(shown, _comparable(given), _comparable(current))
+    return given | {name: value for name, value in current.items() if name not in edited}
+
+
+def _comparable(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: sorted(value) if isinstance(value, list) else value for name, value in fields.items()}
 
 
 def _has_only_plain_dates(typed: Mapping[str, Any]) -> bool:
@@ -187,16 +222,19 @@ def _read_days(typed: dict[str, Any]) -> dict[str, day_lists.FoundDays]:
     return lists
 
 
-def _write(given: dict[str, Any], *, is_new: bool, is_dry: bool) -> dict[str, Any]:
+def _write(given: dict[str, Any], current: Mapping[str, Any] | None, *, is_dry: bool) -> dict[str, Any]:
     fields = schemas.load(calendar_schemas.ImportedCalendarSchema(), given)
     name: str = fields.pop("name")
     public_days = calendars.public_days_for(name, fields, clock.now())
     save = calendar_effects.preview if is_dry else calendar_effects.save
     with auth.transaction() as session:
-        is_created, summary = save(session, name, fields, public_days)
-        if is_new and not is_created:  # the transaction is rolled back
+        calendars.lock(session, name)
+        if current is None and calendars.stored_days(session, name) is not None:
             raise errors.Invalid(errors={"name": ["Another calendar has this name. Choose a different one."]})
-    return summary
+        if current is not None and calendars.definition(calendars.get(session, name)) != current:
+            sentence = "Somebody else changed this calendar at the same moment. Save it again."
+            raise errors.Invalid(errors={"shown": [sentence]})
+        return save(session, name, fields, public_days)[1]
 
 
 def _effect(saved: Mapping[str, Any]) -> list[str]:
@@ -210,7 +248,7 @@ def _effect(saved: Mapping[str, Any]) -> list[str]:
 def _by_field(field_errors: errors.FieldErrors) -> dict[str, list[str]]:
     problems: dict[str, list[str]] = {}
     for (field, *_), sentence in flat(field_errors):
-        problems.setdefault(field, []).append(sentence)
+        problems.setdefault(field, []).append(refusals.reword(sentence, LABELS))
     return problems
 
 
@@ -220,6 +258,8 @@ def _form(
     problems: Mapping[str, list[str]] | None = None,
     preview: Mapping[str, Any] | None = None,
 ) -> flask.Response:
+    if not may_edit_calendars():
+        raise errors.Forbidden("A key that is restricted to queues or labels cannot change the shared calendars.")
     return page(
         "calendar_form",
         422 if problems else 200,

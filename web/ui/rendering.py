@@ -209,11 +209,12 @@ def zone() -> ZoneInfo:
 def query_parameters(args: MultiDict[str, str] | None = None) -> dict[str, Any]:
     """Return the query parameters of this request, or those in `args`, without the empty fields of a form.
 
-    `label` is a list. Of any other repeated parameter, the first value counts.
+    Spaces around a value do not count. `label` is a list. Of any other repeated parameter, the first value counts.
     Names that are options of `flask.url_for` are left out, because links repeat these parameters.
     """
     args = flask.request.args if args is None else args
-    parameters = (args.to_dict() | {"label": [label for label in args.getlist("label") if label]}).items()
+    values = {name: value.strip() for name, value in args.items()}
+    parameters = (values | {"label": [label.strip() for label in args.getlist("label") if label.strip()]}).items()
     return {name: value for name, value in parameters if value and name != "endpoint" and not name.startswith("_")}
 
 

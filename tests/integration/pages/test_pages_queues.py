@@ -83,7 +83,7 @@ def test_a_restricted_key_gets_only_its_queues(visitor, register):
     add_worker("web2", "web2")
     register(queue="other-team")
     browser = visitor("editor", queues=["web2", "web3"])
-    assert choices(browser.get("/tasks/new").text) == ["web2 (on web2)", "web3 (no worker)", "Another queue…"]
+    assert choices(browser.get("/tasks/new").text) == ["web2 (on web2)", "web3 (no worker)"]
     assert choices(browser.get("/tasks").text) == ["All", "web2", "web3"]
 
 

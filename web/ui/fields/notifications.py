@@ -13,13 +13,7 @@ def read(form: TaskInputs) -> dict[str, Any] | None:
     webhook, email = form.text("notify_webhook"), form.text("notify_email").replace(",", "\n").split()
     channels = sorted(form.notify_channels.data or ())
     runs, slow_after = form.text("notify_runs") or "none", parse_number(form.text("notify_slow_after"), None)
-    if form.text("notify") == "nobody":
-        if webhook or email or channels:
-            raise errors.Invalid(errors={"notify": ["To notify nobody, also remove the contacts below."]})
-        if runs != "none":
-            raise errors.Invalid(errors={"notify_runs": ["To notify nobody, choose “Never”."]})
-        return {"on": [], "runs": runs, "slow_after": slow_after}
-    kinds = form.notify_on.data or []
+    kinds = [kind for kind in INCIDENT_KINDS if kind in (form.notify_on.data or ())]
     after_failures = parse_number(form.text("notify_after_failures"), 1)
     remind_after = parse_number(form.text("notify_remind_after"), None)
     options = {
@@ -28,6 +22,12 @@ def read(form: TaskInputs) -> dict[str, Any] | None:
         "runs": runs,
         "slow_after": slow_after,
     }
+    if form.text("notify") == "nobody":
+        if webhook or email or channels:
+            raise errors.Invalid(errors={"notify": ["To notify nobody, also remove the contacts below."]})
+        if runs != "none":
+            raise errors.Invalid(errors={"notify_runs": ["To notify nobody, choose “Never”."]})
+        return {"on": [], **options}
     has_options = (after_failures, remind_after, runs, slow_after) != (1, None, "none", None)
     has_all_kinds = set(kinds) == set(INCIDENT_KINDS) or (not form.notify.raw_data and not kinds)
     if has_all_kinds and not (webhook or email or channels or has_options):
@@ -40,17 +40,19 @@ def texts_of(notify: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the values of the notification fields."""
     if notify is None:
         return {"notify": "default", "notify_on": list(INCIDENT_KINDS)}
-    slow_after = {"notify_slow_after": number_text(notify.get("slow_after"))}
+    options = {
+        "notify_slow_after": number_text(notify.get("slow_after")),
+        "notify_after_failures": number_text(notify.get("after_failures", 1)),
+        "notify_remind_after": number_text(notify.get("remind_after")),
+    }
     if not any(notify.get(name) for name in ("on", "channels", "webhook", "email", "runs")):
-        return {"notify": "nobody", "notify_on": list(INCIDENT_KINDS), **slow_after}
+        return {"notify": "nobody", "notify_on": list(INCIDENT_KINDS), **options}
     return {
-        **slow_after,
+        **options,
         "notify_runs": notify.get("runs", "none"),
         "notify": "default",
         "notify_on": notify["on"],
         "notify_channels": notify.get("channels", []),
-        "notify_after_failures": number_text(notify.get("after_failures", 1)),
-        "notify_remind_after": number_text(notify.get("remind_after")),
         "notify_webhook": notify["webhook"] or "",
         "notify_email": "\n".join(notify["email"]),
     }

@@ -92,7 +92,14 @@ def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, Any]:
         "calendar": schedule.get("calendar", ""),
         "on_closed": schedule.get("on_closed", "skip"),
         "working_day": number_text(schedule.get("working_day")),
-    } | ({} if "also" in schedule else pickers.texts_of(schedule.get("expression", "")))
+    } | _picker_values(schedule)
+
+
+def _picker_values(schedule: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave the time empty if no picker can show the cron lines, because its default would replace their times."""
+    if "expression" not in schedule:
+        return {}
+    return ({} if "also" in schedule else pickers.texts_of(schedule["expression"])) or {"time": ""}
 
 
 def _plain_values(task: Task) -> dict[str, Any]:

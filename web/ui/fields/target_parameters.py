@@ -9,6 +9,7 @@ from app.messages import NAMES_TASKS
 from app.models import Target
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
+from punctual.execution import project_targets
 from web.ui.fields import argument_types
 from web.ui.rendering import blp
 
@@ -20,7 +21,9 @@ def of_target(session: Session, name: str) -> list[Parameter]:
 
 
 def find_target(offered: Sequence[queries.TargetDetail], name: str) -> Target | None:
-    return next((each.target for each in offered if each.target.name == name), None)
+    """Return the target with this name, or the pattern of a project that covers it."""
+    by_name = {each.target.name: each.target for each in offered}
+    return by_name.get(name) or by_name.get(project_targets.find_pattern(name, by_name) or name)
 
 
 def named(target: Target | None) -> list[Parameter]:

@@ -30,7 +30,7 @@ function restoreForm() {
     const values = fields.filter(([key]) => key === field.name).map(([, value]) => value);
     const {value, checked} = field;
     if (["checkbox", "radio"].includes(field.type)) field.checked = values.includes(field.value);
-    else if (values.length && field.name !== "csrf_token") field.value = values[0];
+    else if (values.length && !["csrf_token", "as_of"].includes(field.name)) field.value = values[0];
     if (field.value !== value || field.checked !== checked) unfold(field);
   }
   form.querySelectorAll("[name=target]").forEach((each) => each.dispatchEvent(new Event("input", {bubbles: true})));

@@ -102,4 +102,60 @@ function watchTaskPicker(form) {
   });
 }
 
-for (const watch of [watchTaskPicker, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
+
+/* Return the days of a cron field such as 1-5 or SAT,SUN, or none if it has another syntax. */
+function daysOfCron(text) {
+  const number = (day) => (/^[0-7]$/.test(day) ? Number(day) : WEEKDAYS.indexOf(day));
+  const ranges = text.toUpperCase().replace(/^\*$/, "0-6").split(",").map((range) => range.split("-").map(number));
+  if (ranges.some(([first, last = first]) => first < 0 || last < first)) return [];
+  return WEEKDAYS.filter((_, day) => ranges.some(([first, last = first]) => [day, day + 7].some((each) => first <= each && each <= last)));
+}
+
+/* Read the time of day of a kind of schedule, and its days if it has any. The time is empty unless there is exactly one. */
+function readTimes(form, kind) {
+  const {time, month_day: monthDay, expression, also, at, starts} = form.elements;
+  if (kind === "weekly") return {time: time.value, days: new FormData(form).getAll("days")};
+  if (kind === "monthly") return {time: time.value, monthDay: monthDay.value};
+  if (kind === "once") return {time: at.value.slice(11, 16), start: at.value};
+  if (kind === "rrule") return {time: /BYHOUR|BYMINUTE|HOURLY|MINUTELY/i.test(form.elements.rule.value) ? "" : starts.value.slice(11, 16)};
+  const [, minutes, hours, day, weekdays] = expression.value.trim().match(/^(\d\d?) +(\d\d?) +(\d\d?|L|\*) +\* +(\S+)$/i) ?? [];
+  if (!minutes || also.value.trim() || (day !== "*" && weekdays !== "*")) return {time: ""};
+  const clock = `${hours.padStart(2, "0")}:${minutes.padStart(2, "0")}`;
+  return day === "*" ? {time: clock, days: daysOfCron(weekdays)} : {time: clock, monthDay: day.toUpperCase().replace(/^0/, "")};
+}
+
+/* Fill the fields of a kind. If a picker cannot show the times, its time stays empty, so that saving asks for it. */
+function writeTimes(form, kind, {time, days, monthDay, start}) {
+  const {expression, starts, anchor} = form.elements;
+  const [, hours, minutes = "00"] = time.trim().match(/^(\d\d?)(?:[:.](\d\d))?$/) ?? [];
+  if (kind === "weekly" || kind === "monthly") {
+    form.elements.time.value = time;
+    if (days) form.elements.days.forEach((box) => { box.checked = days.includes(box.value); });
+    if (monthDay) form.elements.month_day.value = monthDay;
+  } else if (kind === "cron") {
+    const spellings = ["*", expression.value.trim().split(/ +/)[4] ?? "*", "MON-FRI"];
+    const weekdays = days ? spellings.find((text) => String(daysOfCron(text).sort()) === String([...days].sort())) ?? days : "*";
+    if (hours && days?.length !== 0) expression.value = `${Number(minutes)} ${Number(hours)} ${monthDay ?? "*"} * ${weekdays}`;
+  } else if (start && kind !== "once") {
+    (kind === "rrule" ? starts : anchor).value = start;
+  } else if (kind === "rrule" && hours && starts.value) {
+    starts.value = `${starts.value.slice(0, 10)}T${hours.padStart(2, "0")}:${minutes}`;
+  }
+}
+
+/* Another kind of schedule takes the times of the kind that was stored or edited last. Only looking at one loses nothing. */
+function watchKind(form) {
+  const fields = ["time", "days", "month_day", "expression", "also", "at", "rule", "starts"];
+  const kinds = ["weekly", "monthly", "cron", "once", "rrule"];
+  let source = form.dataset.value;
+  let times = kinds.includes(source) ? readTimes(form, source) : null;
+  form.addEventListener("input", ({target}) => {
+    const kind = form.elements.kind.value;
+    if (fields.includes(target.name) && kinds.includes(kind)) [source, times] = [kind, readTimes(form, kind)];
+    const isFilledIn = kind === source && kind !== "weekly" && kind !== "monthly";  // these two share a field
+    if (target.name === "kind" && times && !isFilledIn && [...kinds, "interval"].includes(kind)) writeTimes(form, kind, times);
+  });
+}
+
+for (const watch of [watchKind, watchTaskPicker, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
