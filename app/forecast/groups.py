@@ -184,7 +184,7 @@ def _select(
         select(
             Task.queue,
             Task.limit,
-            capacities.OF_TARGET.label("capacity"),
+            capacities.of(Task.target).label("capacity"),
             cast(schedule, Text).label("schedule"),
             first.label("first"),
             _seconds(ends_at, start).label("until"),

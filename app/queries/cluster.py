@@ -90,11 +90,11 @@ def cluster(session: Session, now: datetime) -> Cluster:
 
 def _restrict_reports(session: Session, processes: Sequence[Node]) -> None:
     """Replace the details in which processes report on the tasks of all teams. The rows do not change."""
-    on_loops = set(session.scalars(select(Target.name).where(capacities.OF_TARGET != Capacity.POOL)))
     query = select(Run.worker, Run.target).where(run_conditions.in_state(RunState.RUNNING))
     running = Counter[tuple[str | None, bool]]()
     for rows in shards.ask_each(session, lambda shard: shard.execute(query).all()):
-        running.update((worker, target in on_loops) for worker, target in rows)
+        known = capacities.read(session, {target for _, target in rows})
+        running.update((worker, known.get(target, Capacity.POOL) != Capacity.POOL) for worker, target in rows)
     for node in processes:
         details = dict(node.details)
         if node.kind == NodeKind.WORKER:
@@ -130,7 +130,7 @@ def count_queues(session: Session, now: datetime, workers: Sequence[Node]) -> li
     on_loops: set[str] = set()
     if any(row.backlog for rows in by_queue.values() for row in rows):
         served = offers.by_queue(session, now)
-        on_loops.update(session.scalars(select(Target.name).where(capacities.OF_TARGET == Capacity.LOOPS)))
+        on_loops.update(session.scalars(select(Target.name).where(capacities.of(Target.name) == Capacity.LOOPS)))
     queues = []
     for name in sorted({*OWN_QUEUES, *processes, *by_queue}):
         rows = by_queue[name]

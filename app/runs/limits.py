@@ -30,6 +30,7 @@ from app.enums import Action, RunState, Wait
 from app.messages import ASYNC_SUFFIX, COMMAND, HOST_PREFIX, SYSTEM_PREFIX, RunReference
 from app.models import Limit, Run
 from app.monitoring import nodes, offers
+from punctual.execution import project_targets
 
 BATCH = 500
 """Maximum number of runs that start in one transaction."""
@@ -423,11 +424,12 @@ _FIND_DELAYED = text("""
                 OR overflow NOT IN (SELECT overflow FROM runs WHERE state = 'running' AND overflow IS NOT NULL)
             )
             AND runs.queue = wanted.queue
-            AND coalesce(targets.is_async OR is_supervised AND target <> :command, false) = wanted.is_async
+            AND coalesce(targets.is_async OR is_supervised AND target <> :command AND target !~ :project, false)
+                = wanted.is_async
             AND coalesce(published_at, fired_at) < statement_timestamp() - :start_delay
         LIMIT 1
     ) AS delayed
-""").bindparams(command=COMMAND, host=HOST_PREFIX)
+""").bindparams(command=COMMAND, project=project_targets.START, host=HOST_PREFIX)
 
 # For each limit, this also returns one run without a place, to find out whether more runs wait.
 _LOCK_WAITING = text("""

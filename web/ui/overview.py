@@ -1,6 +1,7 @@
 """The overview: whether all tasks work, what is wrong, and how many runs there are."""
 
 import math
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -122,7 +123,6 @@ def _system(session: Session, now: datetime) -> dict[str, Any]:
         "queues": cluster.queues,
         "beats": beats,
         "workers": workers,
-        "served": nodes.served_queues(session),
     }
 
 
@@ -132,6 +132,9 @@ def _tasks(session: Session, now: datetime) -> dict[str, Any]:
     groups += [group for group in incidents.recovered(session, now, MAX_ROWS) if group.tasks > 1]
     affected = queries.affected_tasks(session)
     running = queries.runs(session, state=RunState.RUNNING, limit=MAX_ROWS, after=None).items
+    running_count = len(running)
+    if running_count == MAX_ROWS:  # the counts of the queues include system tasks, which the list leaves out
+        running_count = queries.count_runs(session, sys.maxsize, state=RunState.RUNNING)
     return {
         "problems": incidents.list_problems(session, groups),
         "more": more,
@@ -144,6 +147,7 @@ def _tasks(session: Session, now: datetime) -> dict[str, Any]:
         "full_since": now - SHOWN_AFTER,
         "slow": durations.slow_tasks(session, now),
         "running": running,
+        "running_count": running_count,
         "usual": durations.task_durations(session, [run.task_id for run in running]),
         "coming": queries.tasks(session, state=TaskState.ACTIVE, order="next", limit=MAX_ROWS, after=None).items,
         "forecast": forecast.stored(session),

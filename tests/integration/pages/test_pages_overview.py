@@ -356,3 +356,17 @@ def test_the_overview_promises_no_punctual_starts_once_the_worker_is_gone(browse
     with db.transaction() as session:
         session.execute(delete(Node).where(Node.name == "worker@test"))
     assert "no late start expected" not in browser.get("/").text
+
+
+@pytest.mark.parametrize("number", [2, 8])
+def test_the_number_of_running_runs_agrees_with_the_list_that_it_links_to(browser, register, number):
+    task_id, now = UUID(register()["id"]), clock.now()
+    own = [past_runs.past_run(now - timedelta(minutes=n), RunState.RUNNING, task_id=task_id) for n in range(number)]
+    past_runs.add([*own, past_runs.past_run(now, RunState.RUNNING, target=messages.EMAIL)])
+    assert f"<span>Running</span><b>{number}</b>" in browser.get("/").text
+    assert browser.get("/runs?state=running").text.count('class="opens"') == number
+
+
+def test_the_system_page_counts_the_runs_that_occupy_no_process(browser):
+    add_node("worker", queues=["default"], processes=2, running=1, async_runs=3)
+    assert "4 runs in progress" in browser.get("/cluster").text

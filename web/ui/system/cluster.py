@@ -88,7 +88,8 @@ def _tiles(cluster_: Cluster, depths: Mapping[str, int | None], found: Sequence[
 
 def _workers(cluster_: Cluster) -> Tile:
     present = [node.details for node in cluster_.workers if nodes.is_present(node, cluster_.now)]
-    detail = f"{count(sum(each['running'] for each in present), 'run')} in progress"
+    running = sum(each["running"] + each.get("async_runs", 0) for each in present)
+    detail = f"{count(running, 'run')} in progress"
     if draining := sum(bool(each.get("draining")) for each in present):
         detail = f"{draining} draining, {detail}"
     return Tile(Part.WORKERS, "ok", f"{len(present) - draining} running", detail)
