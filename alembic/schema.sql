@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0156. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0157. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -816,6 +816,21 @@ CREATE TABLE limits (
     paused_until timestamp with time zone,
     CONSTRAINT pk_limits PRIMARY KEY (name)
 );
+
+CREATE TABLE long_output (
+    run_id uuid NOT NULL,
+    attempt smallint NOT NULL,
+    start bigint NOT NULL,
+    size integer NOT NULL,
+    task_id uuid NOT NULL,
+    stored_at timestamp with time zone NOT NULL DEFAULT now(),
+    content bytea NOT NULL,
+    CONSTRAINT pk_long_output PRIMARY KEY (run_id, attempt, start)
+);
+CREATE INDEX ix_long_output_stored_at ON long_output (stored_at);
+CREATE INDEX ix_long_output_task_id_stored_at ON long_output (task_id, stored_at);
+CREATE CONSTRAINT TRIGGER recount AFTER INSERT ON long_output DEFERRABLE INITIALLY DEFERRED
+    FOR EACH ROW WHEN (random() < 0.01::double precision AND (pg_stat_get_live_tuples(new.tableoid) + pg_stat_get_xact_tuples_inserted(new.tableoid) - pg_stat_get_xact_tuples_deleted(new.tableoid)) >= 200) EXECUTE FUNCTION recount_own_table();
 
 CREATE TABLE machines (
     name text NOT NULL,

@@ -143,10 +143,13 @@ def connection(url: str) -> Iterator[psycopg.Connection[Any]]:
         raise StartError(f"cannot connect to PostgreSQL: {connections.reason(exc)}") from None
 
 
-def make_backup(url: str, folder: Path, keep: int | None = None, *, name: str | None = None) -> Path:
+def make_backup(
+    url: str, folder: Path, keep: int | None = None, *, name: str | None = None, is_copy: bool = False
+) -> Path:
     """Write a backup to this folder and return its path. Then delete all but the `keep` newest backups.
 
-    A `name` replaces the usual one, and any backup that has it. May raise StartError.
+    A `name` replaces the usual one, and any backup that has it. Only a copy has the middle of long outputs.
+    May raise StartError.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with data_files.lock_folder(folder):
@@ -154,6 +157,8 @@ def make_backup(url: str, folder: Path, keep: int | None = None, *, name: str | 
         with connection(url) as server:
             version = server.info.server_version // 10_000
             selection = _selection(server)
+        if not is_copy:
+            selection.append("--exclude-table-data=public.long_output")
         conninfo, env = connection_options(url)
         options = ("--no-password", f"--dbname={conninfo}", "--format=custom", f"--file={partial}", *selection)
         try:

@@ -114,7 +114,8 @@ def restore_shard(addresses: Addresses, saved: shards.Membership, file: Path, *,
 def copy(source_url: str, url: str) -> None:
     """Copy an unused database to an empty one. May raise StartError."""
     with tempfile.TemporaryDirectory() as folder, backup.connection(url) as connection:
-        dump = dumps.Dump.open(backup.make_backup(source_url, Path(folder)), connection.info.server_version // 10_000)
+        file = backup.make_backup(source_url, Path(folder), is_copy=True)
+        dump = dumps.Dump.open(file, connection.info.server_version // 10_000)
         with connection.transaction():
             _load(connection, dump, dump.revision())
 

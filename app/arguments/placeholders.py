@@ -38,7 +38,7 @@ ENCODINGS: Mapping[str, Callable[[str], str]] = {
 }
 """Prefixes that encode a value, as in `{{url:task}}`."""
 
-DIRECTIVES = frozenset("aAbBdfGHIjmMpSuUVwWyYzZ%")
+DIRECTIVES = frozenset("aAbBdfFGHIjmMpSTuUVwWyYzZ%")
 """The letters after `%` that are the same on each machine."""
 
 SAMPLE_RUN = CurrentRun(id="", task_id="", task_name="", scheduled_for=datetime(2000, 1, 1, tzinfo=UTC))

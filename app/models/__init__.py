@@ -14,6 +14,7 @@ from app.models.base import is_system as is_system
 from app.models.calendars import Calendar as Calendar
 from app.models.followers import DueFollower as DueFollower
 from app.models.last_successes import LastSuccess as LastSuccess
+from app.models.long_output import LongOutput as LongOutput
 from app.models.monitoring import ClockReading as ClockReading
 from app.models.monitoring import DueReport as DueReport
 from app.models.monitoring import Duration as Duration

@@ -17,6 +17,7 @@ from app import json_values, links, redaction
 from app.enums import IncidentKind, IncidentSubject, Notified, is_system_problem
 from app.monitoring import error_pages
 from app.settings import Settings
+from punctual.execution import tracebacks
 
 MAX_LISTED = 20
 """Maximum number of incidents that a notification lists. Further incidents are only counted."""
@@ -65,6 +66,9 @@ RUN_ENDED = "run.ended"
 
 MAX_MESSAGE = 300
 """Maximum number of characters of an incident's reason, such as the error message of its run."""
+
+MAX_PLACE = 200
+"""Maximum number of characters of the file and line of an error."""
 
 MAX_DESCRIPTION = 300
 """Number of characters of a task's description, without the links that follow them."""
@@ -270,7 +274,13 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
         "cause": row.cause,
         "same_cause": same_cause,
         "why": _reason(row, error),
+        "where": place_of(error) if row.subject == IncidentSubject.FAILED_RUN else None,
     } | ({"slow_after": (row.notify or {}).get("slow_after")} if row.subject == IncidentSubject.SLOW_RUN else {})
+
+
+def place_of(error: Mapping[str, Any] | None) -> str | None:
+    place = tracebacks.innermost(error.get("traceback")) if error else None
+    return place and place[-MAX_PLACE:]
 
 
 def _reason(row: Any, error: Mapping[str, Any] | None) -> str | None:

@@ -179,6 +179,8 @@ def _about_incident(incident: Notice, site_url: str) -> Paragraph:
         facts["why"] = single_line(why) if is_error else single_line(why, MAX_CAUSE)
     elif incident["cause"]:
         facts["why"] = _cause(incident)
+    if incident.get("where"):  # a beat of the previous release may have composed it
+        facts["where"] = single_line(incident["where"])
     event = OPENED_TEXTS[_kind(incident)]
     if incident["subject"] == IncidentSubject.FAILED_CALL:
         event = "a run has sent a Celery call that failed"

@@ -108,6 +108,7 @@ def _compose(now: datetime, report: Any, timezone: str | None, output: Output) -
             "finished_at": json_values.format_time(report.finished_at),
             "timezone": timezone or "UTC",
             "why": error and error[: digest.MAX_MESSAGE],
+            "where": digest.place_of(report.error),
             "output": excerpts.cut(whole, excerpts.MAX_LENGTH),
             "is_cut": output.is_cut or len(whole) > excerpts.MAX_LENGTH,
             "other_runs": report.number - 1,

@@ -1,8 +1,9 @@
 """The output and the progress of runs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from operator import itemgetter
 from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -18,10 +19,10 @@ from app.db import run_conditions
 from app.enums import RunState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import Attempt, Duration, Run, Task
-from app.runs import failed_calls
+from app.runs import failed_calls, long_output
 from app.runs.output import PADDING, split_by_mark
 from punctual import Cause, CurrentRun
-from punctual.execution.output import NOTE, PROGRESS, REMARK
+from punctual.execution.output import MAX_WHOLE, NOTE, PROGRESS, REMARK
 
 OMITTED = "omitted"
 """The stream of the line that replaces the middle of a long output."""
@@ -59,10 +60,10 @@ class Piece(NamedTuple):
     at: datetime | None
     stream: str
     text: str
-    is_counted: bool = True
-    """False if its bytes have no position in the output, because its text may change."""
     is_remark: bool = False
     """Whether it is from Punctual, and no part of the plain text."""
+    missing: int = 0
+    """The bytes that it replaces."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,6 +72,7 @@ class Output:
 
     pieces: Sequence[Piece]
     progress: Progress | None = None
+    started_at: datetime | None = None
 
     @property
     def lines(self) -> list[Line]:
@@ -95,19 +97,35 @@ class Output:
     def remarks(self) -> str:
         return "".join(piece.text for piece in self.pieces if piece.is_remark)
 
-    def text(self, after: int = 0) -> tuple[str, int]:
-        """Return the plain text after this number of bytes, and the number of bytes up to its end."""
+    def text(self, after: int = 0, middle: Iterable[tuple[int, bytes]] | None = None) -> tuple[str, int]:
+        """Return the plain text after this number of bytes, and the number of bytes up to its end.
+
+        `middle` has the stored stretches that fill the gaps of the excerpt, each with its start.
+        """
+        stretches = [
+            (piece.start, piece.text.encode()) for piece in self.pieces if not piece.is_remark and not piece.missing
+        ]
+        ends = [(piece.start + piece.missing, b"") for piece in self.pieces if piece.missing]
         texts, end = [], after
-        for piece in self.pieces:
-            if piece.is_remark:
-                continue
-            if not piece.is_counted:
-                texts += [piece.text] if after <= piece.start else []
-                continue
-            data = piece.text.encode()
-            texts.append(data[max(after - piece.start, 0) :].decode(errors="ignore"))
-            end = max(end, piece.start + len(data))
+        for start, data in sorted([*stretches, *ends, *(middle or ())], key=itemgetter(0)):
+            if start > end:
+                reason = "over the limit of 10 MB" if end >= MAX_WHOLE else "not stored any more"
+                texts.append(_describe_gap(start - end, None if middle is None else reason))
+            texts.append(data[max(end - start, 0) :].decode(errors="ignore"))
+            end = max(end, start + len(data))
         return "".join(texts), end
+
+
+def whole_text(session: Session, run: Run, attempt: int, after: int = 0) -> tuple[str, int]:
+    """Return `Output.text` of an attempt, with the stored middle of a long output."""
+    excerpt = output(session, run, attempt)  # first, because a part is in the middle before it leaves the excerpt
+    has_gap = any(piece.start + piece.missing > after for piece in excerpt.pieces if piece.missing)
+    return excerpt.text(after, long_output.read(session, run.id, attempt, excerpt.started_at, after) if has_gap else ())
+
+
+def _describe_gap(size: int, reason: str | None = None) -> str:
+    """Return the line that `punctual.execution.output.GAP` matches."""
+    return f"\n… {size} bytes left out{f': {reason}' if reason else ''} …\n"
 
 
 def output(session: Session, run: Run, attempt: int | None = None) -> Output:
@@ -140,7 +158,7 @@ def output(session: Session, run: Run, attempt: int | None = None) -> Output:
     if is_past or run.state != RunState.RUNNING:  # they follow the remark on the sent calls
         failures = [failed_calls.describe(row.content) for row in rows if row.part == failed_calls.PART]
         pieces += [Piece(0, None, "error", text, is_remark=True) for text in failures]
-    return Output(pieces=pieces, progress=progress)
+    return Output(pieces=pieces, progress=progress, started_at=started_at)
 
 
 def read_stored(session: Session, attempts: Sequence[tuple[UUID, datetime, int]]) -> list[Output]:
@@ -162,7 +180,7 @@ def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Itera
     for row in rows:
         start = row.start - hidden
         if start > end:
-            yield Piece(end, None, OMITTED, f"\n… {start - end} bytes left out …\n", is_counted=False)
+            yield Piece(end, None, OMITTED, _describe_gap(start - end), missing=start - end)
             end = start
         for seconds, stream, content in split_by_mark(row.content):
             if stream == PADDING:

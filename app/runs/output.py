@@ -1,7 +1,8 @@
-"""The output of an attempt: the text that its target printed and logged. The first 16 KiB and the last 48 KiB are kept.
+"""The output of an attempt: the text that its target printed and logged.
 
-It is stored in a few parts, one row for each. The first parts are kept, and the later ones are reused in turn.
-So a row is replaced when there is more output, and never deleted.
+Its excerpt has the first 16 KiB and the last 48 KiB, and `app.runs.long_output` has the middle. The excerpt is stored
+in a few parts, one row for each. The first parts are kept, and the later ones are reused in turn. So a row is replaced
+when there is more output, and never deleted.
 
 The content of a part is text. A mark precedes it wherever the time or the stream changes:
 `\\x1e`, seconds since the start of the attempt, space, stream, `\\x1f`. Output contains no such characters.
@@ -16,6 +17,8 @@ from sqlalchemy.orm import Session
 
 from app import db, secrets
 from app.messages import RunReference
+from app.runs import long_output
+from app.runs.long_output import Stretch
 from punctual.execution.output import NOTE, PROGRESS, REMARK, new_mark
 
 PADDING = "padding"
@@ -33,6 +36,13 @@ class Part(NamedTuple):
     start: int
     """Position of its first byte in the whole output."""
     content: str
+
+    @property
+    def key(self) -> tuple[UUID, int, int]:
+        return self.reference.run, self.reference.attempt, self.number
+
+
+Row = Part | Stretch
 
 
 def split_by_mark(content: str) -> Iterator[tuple[float, str, str]]:
@@ -52,8 +62,10 @@ def mask(number: int, content: str) -> str:
     return masked + new_mark(0, PADDING) + " " * missing
 
 
-def store(session: Session, parts: Sequence[Part]) -> None:
-    """Insert these parts, or replace their earlier content."""
+def store(session: Session, rows: Sequence[Row]) -> None:
+    """Insert these rows, or replace their earlier content."""
+    long_output.store(session, [row for row in rows if isinstance(row, Stretch)])
+    parts = [row for row in rows if isinstance(row, Part)]
     references = [part.reference for part in parts]
     parameters: dict[str, Sequence[UUID | object]] = {
         "runs": [reference.run for reference in references],

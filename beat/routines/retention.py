@@ -21,7 +21,7 @@ from app.monitoring import clocks, incidents, offers, vanished
 from app.monitoring.statistics import rollups
 from app.obstacles import survey
 from app.process.routine import Routine
-from app.runs import archive, retention
+from app.runs import archive, long_output, retention
 from app.shards import followers
 from app.sources import retention as source_retention
 from app.tasks.history import versions
@@ -88,6 +88,7 @@ class RetentionJob(Routine):
         """Delete individual old rows once an hour, and expired months, unless another beat already does this."""
         with db.long_connection() as lock:
             if db.try_hold(lock, db.Lock.RETENTION):
+                self._limit_output()
                 if time.monotonic() >= self.next_prune_at:
                     # set first, and before the months, so that a failure of one does not prevent the other
                     self.next_prune_at = time.monotonic() + PRUNE_INTERVAL
@@ -95,6 +96,14 @@ class RetentionJob(Routine):
                     self._renew_holidays()
                 with db.long_connection() as connection:
                     self._drop_months(connection, lock)
+
+    def _limit_output(self) -> None:
+        """Delete the long output above its limit. This waits for no hour and no clock, because the disk may fill."""
+        deleted = True
+        while deleted:
+            started = time.monotonic()
+            deleted = bool(db.run_in_transaction(long_output.delete_excess))
+            self._rest(time.monotonic() - started)
 
     def _renew_holidays(self) -> None:
         if shards.current() == shards.FIRST:  # the others have copies
@@ -125,6 +134,7 @@ class RetentionJob(Routine):
             _correct_followed,
             _from_cursor(retention.delete_completed_tasks, self.completed_tasks),
             _from_cursor(retention.delete_task_rows, self.deleted_tasks),
+            _by_index(long_output.delete_old),
             retention.delete_targets,
             offers.delete_old,
             vanished.delete_old,

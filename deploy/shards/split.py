@@ -30,7 +30,7 @@ REPORT_INTERVAL = 10.0
 
 TABLES_OF_TASKS = (
     *("incidents", "durations", "task_versions", "due_followers", "followed_tasks", "source_entries"),
-    *("obstacles", "unchecked_tasks", "due_reports", "last_successes"),
+    *("obstacles", "unchecked_tasks", "due_reports", "last_successes", "long_output"),
 )
 
 

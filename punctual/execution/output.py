@@ -1,6 +1,7 @@
 """Keep the first 16 KiB and the last 48 KiB of what a run prints and logs, in parts that Punctual stores as rows."""
 
 import re
+from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
@@ -18,6 +19,12 @@ PROGRESS = FIRST_PARTS + LAST_PARTS
 
 PARTS = PROGRESS + 1
 
+MAX_WHOLE = 10 * 10**6
+"""Bytes at the start of an output that are kept without a gap."""
+
+GAP = re.compile(r"… (\d+) bytes left out(?:: [^…]+)? …")
+"""The line that replaces missing text. Neither it nor the line break before it has a position in the output."""
+
 MAX_LINE_LENGTH = 8 * 1024
 """Characters after which a line is stored although it has not ended."""
 
@@ -33,6 +40,7 @@ NOTE = "note"
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*+[ -/]*+[@-~]|\][^\x07\x1b\n]*+(?:\x07|\x1b\\)?|[ -/]*+[0-~])")
 """Colours and other instructions to a terminal, see ECMA-48."""
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_NOT_PLAIN = re.compile(f"\x1e[^ ]*+ (?:{REMARK}\x1f[^\x1e]*+|[^\x1f]*+\x1f)")
 _PROGRESS = re.compile(r"^::progress (0?\.\d+|0|1|1\.0+)(?: ([^\n]*))?(?:\n|\Z)", re.MULTILINE)
 """A line with which a target reports its progress: see `punctual.progress`."""
 
@@ -52,6 +60,11 @@ def last_state(line: str) -> str:
 
 def new_mark(seconds: float, stream: str) -> str:
     return f"\x1e{seconds:.2f} {stream}\x1f"
+
+
+def _number_of(index: int) -> int:
+    """Return the number of the part that follows so many full ones."""
+    return index if index < FIRST_PARTS else FIRST_PARTS + (index - FIRST_PARTS) % LAST_PARTS
 
 
 class Memory(Protocol):
@@ -91,8 +104,10 @@ class ProcessMemory:
 class Parts:
     """The output of an attempt, distributed over its parts."""
 
-    def __init__(self, memory: Memory) -> None:
+    def __init__(self, memory: Memory, keep: Callable[[int, bytes], None] | None = None) -> None:
+        """`keep` gets the start and the plain text of each part that is about to be reused, up to MAX_WHOLE."""
         self.memory = memory
+        self.keep = keep
         self.size = self.filled = self.index = 0
         """Bytes of the whole output and of the current part, and the number of full parts."""
         self.mark = ""
@@ -137,6 +152,12 @@ class Parts:
         self._begin_part()
 
     def _begin_part(self) -> None:
+        if self.keep and self.index + 1 >= FIRST_PARTS + LAST_PARTS:  # first, because a timeout may interrupt it
+            start, content = self.memory.read(_number_of(self.index + 1))
+            if start >= MAX_WHOLE:
+                self.keep = None
+            elif text := _NOT_PLAIN.sub("", content):
+                self.keep(start, text.encode())
         self.index += 1
         self.filled, self.mark = 0, ""
         self.memory.begin(self._number, self.size)
@@ -149,7 +170,7 @@ class Parts:
     @property
     def _number(self) -> int:
         """The number of the current part."""
-        return self.index if self.index < FIRST_PARTS else FIRST_PARTS + (self.index - FIRST_PARTS) % LAST_PARTS
+        return _number_of(self.index)
 
     def _report(self, seconds: float, match: re.Match[str]) -> str:
         """Replace the progress. Return nothing, because the line is not part of the output."""

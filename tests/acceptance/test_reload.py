@@ -618,3 +618,68 @@ def test_a_start_and_a_reload_name_the_connection_limit_that_stops_them(tmp_path
             assert "restart the server" in output
             user.set_limit(40)
             assert server.version() == "first"
+
+
+SHOP = """
+import os, pathlib
+
+def nightly(region, days=1):
+    pathlib.Path("called").touch()
+    for number in range(30_000):
+        print("order", number, os.environ["DB_PASSWORD"])
+    return os.path.basename(os.getcwd())
+"""
+
+
+def test_a_project_runs_with_commands_off_and_a_check_finds_the_deploy_that_breaks_it(shared):
+    def cli(*arguments, cwd=shared.folder):
+        argv = [sys.executable, "-P", "-m", "punctual.cli", "projects", *arguments, "--data", shared.data]
+        env = shared.env | {"PWD": str(cwd), "PYTHONPATH": str(ROOT)}
+        done = subprocess.run(argv, cwd=cwd, env=env, capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    def deploy(release, code):
+        (shared.folder / release).mkdir()
+        (shared.folder / release / "shop_jobs.py").write_text(code)
+        (shared.folder / release / ".env").write_text("DB_PASSWORD=k8Hq2LmZ0pXw7Rt5")
+        link.unlink(missing_ok=True)
+        link.symlink_to(release)
+
+    link = shared.folder / "shop"
+    deploy("one", SHOP)
+    shared.set(PUNCTUAL_SHELL=None)
+    options = ("set", "shop", "--env-file", ".env", "--allow", "shop_jobs:*")
+    code, output = cli(*options, cwd=link)
+    assert (code, "Cannot start .venv/bin/python" in output, "Nothing was changed" in output) == (1, True, True)
+    code, output = cli(*options, "--allow", "shop_job:*", "--python", sys.executable, cwd=link)
+    assert (code, "warning: Cannot find the module shop_job." in output) == (0, True), output
+    assert str(link) in cli()[1]
+
+    run = shared.ended(shared.create("shop/shop_jobs:nightly", kwargs={"region": "eu"}))
+    assert run["result"] == "one"
+    assert list(shared.api.output(run["id"])) == [f"order {number} ***" for number in range(30_000)]
+
+    call = {"argv": [sys.executable], "cwd": str(link), "call": {"function": "shop_jobs:nightly", "args": ["eu"]}}
+    shared.set(PUNCTUAL_SHELL="on")
+    shared.reload()
+    tasks = [
+        shared.create("shop/shop_jobs:nightly", name="by-project", kwargs={"region": "eu"}, schedule=YEARLY),
+        shared.create("shell.run", name="by-call", kwargs=call, schedule=YEARLY),
+        shared.create("shop/shop_jobs:gone", name="elsewhere", queue="other", schedule=YEARLY),
+    ]
+    deploy("two", SHOP)
+    assert shared.call("reload", "--check")[0] == 0
+    deploy("three", SHOP.replace("region, days=1", "region, days"))
+    code, output = shared.call("reload", "--check")
+    assert code == 1
+    assert re.search(r"2 tasks would break: .*shop_jobs:nightly: missing a required argument: 'days'", output)
+    deploy("four", "raise KeyError('k8Hq2LmZ0pXw7Rt5')")
+    output = shared.call("reload", "--check")[1]
+    assert """"by-project". shop_jobs:nightly cannot be imported: KeyError: '***\'""" in output
+    assert "elsewhere" not in output
+    assert [path.parent.name for path in shared.folder.glob("*/called")] == ["one"]
+
+    for task in tasks:
+        shared.api.delete(f"/tasks/{task['id']}")
+    shared.set(PUNCTUAL_SHELL=None)
+    assert cli("unset", "shop")[0] == 0

@@ -15,6 +15,7 @@ TABLES = (
     "due_followers",
     "due_reports",
     "last_successes",
+    "long_output",
     "followed_tasks",
     "outgoing_outcomes",
     "shard_membership",

@@ -37,6 +37,7 @@ def pass_on(chunks):
 
 def test_a_quiet_stream_keeps_its_lines_and_their_place_beside_a_loud_one(monkeypatch):
     monkeypatch.setattr(backlog, "INTERVAL", 600)
+    monkeypatch.setattr(backlog, "WHOLE", 0)
     events, noise = [], bytes(64 * 1024)
     monkeypatch.setattr(backlog, "STEP", len(noise))
     loud, quiet = Recorder(events), Recorder(events)

@@ -18,6 +18,7 @@ from app.bulk_runs import cancellations, retries
 from app.db import run_conditions
 from app.enums import OPEN, RunState
 from app.process import deadline
+from app.queries.output import whole_text
 from app.runs import transitions
 from app.shards import sessions
 from app.tasks.checks import near_misses
@@ -110,7 +111,7 @@ def _output(actor: Actor | None, run: models.Run, attempt: int, after: int, envi
     while True:
         with sessions.transaction(shards.of_task(run.task_id), actor) as session:
             run = queries.run(session, run.id).run  # first, because a run's output is complete before it ends
-            text, after = queries.output(session, run, attempt).text(after)
+            text, after = whole_text(session, run, attempt, after)
         yield text
         if environ is None or run.attempt > attempt or run.state not in OPEN - {RunState.RETRYING}:
             return

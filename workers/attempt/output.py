@@ -4,12 +4,13 @@ After `install`, all text that the code of a run logs or writes to `sys.stdout` 
 of this run. This includes text from threads that the code starts. Other text goes to the worker's log.
 """
 
+import gzip
 import logging
 import os
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from functools import partial
 from types import SimpleNamespace
@@ -18,8 +19,8 @@ from uuid import UUID
 
 from app import db, errors, secrets
 from app.messages import RunReference
-from app.runs import output
-from app.runs.output import Part
+from app.runs import long_output, output
+from app.runs.output import Part, Row
 from app.secret_search.stream import MaskedStream
 from app.telemetry import logs
 from punctual.execution import log_copy, log_handlers
@@ -31,6 +32,8 @@ from workers.attempt.output_memory import SharedMemory, own_page
 SAVE_INTERVAL = 0.8
 """Seconds between two writes to PostgreSQL. If a worker is killed, the output since the last write is lost."""
 
+COMPRESSION_LEVEL = 3
+
 PROGRESS_PREFIX = "::progress "
 """The start of a line with which a target reports its progress."""
 
@@ -40,8 +43,8 @@ _lock = threading.RLock()
 """Guards all outputs of this process. It is reentrant, because a signal handler may print while its thread holds it."""
 _save_lock = threading.Lock()
 """Held while parts are written, so that an older version of a part never replaces a newer one."""
-_unsaved: dict[tuple[UUID, int, int], Part] = {}
-"""Parts that are new or have changed since they were stored, by run, attempt and part number."""
+_unsaved: dict[tuple[UUID, int, int], Row] = {}
+"""Rows that are new or have changed since they were stored, by their keys."""
 _running: set["Output"] = set()
 """Outputs of runs that have printed something and have not ended."""
 _has_output = threading.Event()
@@ -52,7 +55,7 @@ class _Process:
 
     pid = 0
     page: int | None = None
-    pass_on: Callable[[list[Part]], None] | None = None
+    pass_on: Callable[[list[Row]], None] | None = None
     """Replaces `store` in a pool process, so that no run waits for PostgreSQL between the runs of its batch."""
 
 
@@ -69,6 +72,8 @@ class Output:
         self.reference = reference
         self.started_at = time.monotonic()
         self.parts: Parts | None = None
+        self.middle: tuple[tuple[int, int, bytes], ...] = ()
+        """The start, the size and the compressed text of the parts that were reused since the last `collect`."""
         self.unfinished: dict[tuple[str, int], tuple[float, str]] = {}
         """The beginnings of lines by stream and thread, each with the time of its first character."""
         self.masked: dict[tuple[str, int], MaskedStream] = {}
@@ -130,8 +135,11 @@ class Output:
             for key, masked in tuple(self.masked.items()):
                 if masked.held:
                     self._add(key, "", is_last=True)
-        for part in self.parts.take() if self.parts else ():
-            _unsaved[self.reference.run, self.reference.attempt, part[0]] = Part(self.reference, *part)
+        rows: list[Row] = [*long_output.join(self.reference, self.middle)]
+        if self.parts:
+            rows += [Part(self.reference, *part) for part in self.parts.take()]
+        _unsaved.update({row.key: row for row in rows})
+        self.middle = ()
 
     def end(self) -> None:
         """Collect the remaining text and reject further text, because the next run may soon use the same memory."""
@@ -150,8 +158,12 @@ class Output:
             return
         if self.parts is None:
             page = _Process.page
-            self.parts = Parts(ProcessMemory() if page is None else SharedMemory(self.reference, page))
+            self.parts = Parts(ProcessMemory() if page is None else SharedMemory(self.reference, page), self._keep)
         self.parts.add(time.monotonic() - self.started_at, stream, text)
+
+    def _keep(self, start: int, text: bytes) -> None:
+        # each by itself, because a timeout may interrupt this at any instruction, which would corrupt a shared stream
+        self.middle += ((start, len(text), gzip.compress(text, COMPRESSION_LEVEL, mtime=0)),)
 
 
 _current: ContextVar[Output | None] = ContextVar("output", default=None)
@@ -192,7 +204,7 @@ def save() -> None:
 
 
 @db.relayed
-def store(parts: list[Part]) -> None:
+def store(parts: Sequence[Row]) -> None:
     """Write these parts to PostgreSQL. May raise Unavailable.
 
     After any other error, the parts are dropped, because the outcomes of their runs must still be recorded.
@@ -223,7 +235,7 @@ def _save_regularly() -> None:
             continue
 
 
-def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | None = None) -> None:
+def install(*, is_pool_process: bool, pass_on: Callable[[list[Row]], None] | None = None) -> None:
     """Capture the output of runs in this process. Call it once, after the fork."""
     _Process.pid, _Process.pass_on = os.getpid(), pass_on
     _Process.page = own_page() if is_pool_process else None

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from app import db
-from app.runs.output import Part
+from app.runs.output import Row
 from workers.attempt import outcomes, output
 from workers.attempt.kept_connections import kept_connections
 from workers.attempt.outcomes import EndedAttempt
@@ -33,8 +33,9 @@ class Recorder:
             "records", self._write, lambda entry: entry.is_recorded.set(), prepare=kept_connections.use_for_results
         )
         self.writing_since: float | None = None
-        self.parts: dict[tuple[UUID, int, int], Part] = {}
+        self.parts: dict[tuple[UUID, int, int], Row] = {}
         """The newest version of each part of output that is not stored yet."""
+        self.parts_lock = threading.Lock()
 
     def start(self, worker: str) -> None:
         self.worker = worker
@@ -48,8 +49,10 @@ class Recorder:
     def _write(self, entries: Sequence[_Entry]) -> None:
         self.writing_since = time.monotonic()
         try:
+            with self.parts_lock:  # all at once, because a reused part needs the stretch with its old text
+                parts, self.parts = list(self.parts.values()), {}
             # first, so that a run which has ended has all its output
-            db.retry_while_unavailable(partial(output.store, [self.parts.pop(key) for key in tuple(self.parts)]))
+            db.retry_while_unavailable(partial(output.store, parts))
             ended = [entry.ended for entry in entries if entry.ended]
             db.retry_while_unavailable(partial(outcomes.record, ended, self.worker))
         finally:
@@ -62,9 +65,10 @@ recorder = Recorder()
 
 
 @db.relayed
-def record_output(parts: list[Part]) -> None:
+def record_output(parts: list[Row]) -> None:
     """Pass output to the main process."""
-    recorder.parts.update({(part.reference.run, part.reference.attempt, part.number): part for part in parts})
+    with recorder.parts_lock:
+        recorder.parts.update({part.key: part for part in parts})
     if not recorder.writer.pending:
         recorder.writer.put([_Entry(None, threading.Event())])
 

@@ -13,7 +13,7 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from app import machine
@@ -113,6 +113,7 @@ async def run(  # noqa: PLR0913 - the parts of one request to the reaper
     *,
     deadline: float,
     on_wait: Callable[[str], None],
+    catch_up: Callable[[], Awaitable[None]] | None = None,
     keep_daemons: bool = False,
     accepted: Collection[int] = (0,),
 ) -> Ending:
@@ -139,7 +140,7 @@ async def run(  # noqa: PLR0913 - the parts of one request to the reaper
             if exc.errno in SHORTAGES:
                 raise NoRoom(exc.strerror) from None
             raise
-        streams = _Streams(line.fileno(), {line.fileno(): add_answer, pipes[0]: stdout, pipes[1]: stderr})
+        streams = _Streams(line.fileno(), {line.fileno(): add_answer, pipes[0]: stdout, pipes[1]: stderr}, catch_up)
         try:
             with request:
                 content = marshal.dumps((list(argv), dict(env), cwd))
@@ -190,7 +191,9 @@ class _Streams:
     MAX_FINAL_READS = 32
     """More than a pipe can hold. After the answer, only a process that has escaped can write more."""
 
-    def __init__(self, line: int, readers: dict[int, Reader]) -> None:
+    def __init__(self, line: int, readers: dict[int, Reader], catch_up: Callable[[], Awaitable[None]] | None) -> None:
+        """`catch_up` delays the next read while the readers are behind."""
+        self.catch_up = catch_up
         self.line = line
         self.readers = readers
         self.chunks: list[tuple[int, bytes]] = []
@@ -206,6 +209,8 @@ class _Streams:
                 await is_readable.wait()
                 is_readable.clear()
                 self._read_once(loop)
+                if self.catch_up:
+                    await self.catch_up()
             for _ in range(self.MAX_FINAL_READS):
                 self._read_once(loop)
         finally:

@@ -1,7 +1,7 @@
 """Holds back the output of a loud program, and drops the part that would be discarded anyway.
 
-Only the start and the end of an output are stored. Decoding, cleaning and masking everything between them would slow
-the program down, and delay the other commands of its process.
+Only the first megabytes and the end of an output are stored. Decoding, cleaning and masking everything between them
+would slow the program down, and delay the other commands of its process.
 """
 
 import asyncio
@@ -13,6 +13,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, Protocol
+
+from punctual.execution.output import MAX_WHOLE
+
+WHOLE = MAX_WHOLE * 3 // 2
+"""Bytes at the start of which none is dropped. That is more than is stored, because colours and marks are removed."""
+
+MAX_READY = 256
+"""Steps that may wait for their turn. Above that, the program's pipes are not read, so that its memory is bounded."""
 
 INTERVAL = 1.0
 """Seconds for which output is held back."""
@@ -66,7 +74,7 @@ class Backlog:
         self.held: dict[Sink, _Held] = defaultdict(_Held)
         self.ready: deque[Callable[[], None]] = deque()
         """The calls of the sinks that wait for their turn."""
-        self.allowance = 0
+        self.allowance = WHOLE
         self.renew_at = 0.0
         self.timer: asyncio.TimerHandle | None = None
 
@@ -74,7 +82,7 @@ class Backlog:
         is_start = self.received[sink] < KEPT
         self.received[sink] += len(data)
         if self.timer is None and not self.ready and time.monotonic() > self.renew_at:
-            self.allowance, self.renew_at = ALLOWANCE, time.monotonic() + INTERVAL
+            self.allowance, self.renew_at = max(self.allowance, ALLOWANCE), time.monotonic() + INTERVAL
         if self.allowance > 0:
             self.allowance -= len(data)
             is_waiting = bool(self.ready)
@@ -94,6 +102,11 @@ class Backlog:
             size = len(held.end.popleft().data)
             held.end_size -= size
             held.skipped += size
+
+    async def catch_up(self) -> None:
+        """Wait until further output may be added."""
+        while len(self.ready) > MAX_READY:  # noqa: ASYNC110 - each iteration of the loop takes a turn
+            await asyncio.sleep(0)
 
     async def finish(self) -> None:
         """Process the remaining output."""

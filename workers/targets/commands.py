@@ -112,7 +112,15 @@ async def execute(
 
     try:
         end = await programs.run(
-            argv, env, cwd, *readers, deadline=deadline, on_wait=announce, keep_daemons=keep_daemons, accepted=accepted
+            argv,
+            env,
+            cwd,
+            *readers,
+            deadline=deadline,
+            on_wait=announce,
+            catch_up=backlog.catch_up,
+            keep_daemons=keep_daemons,
+            accepted=accepted,
         )
     except ConnectionError:
         raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed") from None

@@ -23,7 +23,7 @@ MAX_PLACEHOLDERS = 5
 
 _TICK = timedelta(microseconds=1)
 _FORMATTED = re.compile(rf"\{{\{{(?:url:|json:)?(scheduled_for(?:{shifts.PATTERN})?):([^{{}}]+)\}}\}}")
-_TIME_OF_DAY = re.compile("%[HIMSfp]")
+_TIME_OF_DAY = re.compile("%[HIMSTfp]")
 
 
 def of_tasks(session: Session, tasks: Sequence[Task], now: datetime) -> dict[UUID, list[str]]:

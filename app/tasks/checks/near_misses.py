@@ -1,6 +1,6 @@
 """Collects the warnings about saved or resumed tasks: the findings of `app.obstacles.rules`, and then advice."""
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
@@ -39,8 +39,11 @@ def of_run(session: Session, run: Run) -> Started:
     return Started(run, argument_warnings.of_run(session, run) + effects.warnings, effects.following)
 
 
-def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
-    """Return each task with its warnings."""
+def of_tasks(session: Session, tasks: Sequence[Task], unchanged: Container[str | None] = ()) -> list[Saved]:
+    """Return each task with its warnings.
+
+    The tasks with an `unchanged` name get only those that time, workers, contacts or other tasks can cause.
+    """
     findings = inspection.of_tasks(session, tasks)
     targets = shards.find_targets(session, {task.target for task in tasks})
     now = clock.now()
@@ -52,16 +55,18 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found = [finding.text for finding in findings[task.id]]
         found += argument_warnings.of_known_target(task, targets.get(task.target))
         found += advice.time_limit_warnings(task, targets.get(task.target))
-        found += advice.request_warnings(task)
-        found += advice.warnings(task.target, task.args, task.kwargs)
-        found += advice.notify_warnings(task.notify, task.schedule)
-        found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
+        is_changed = task.name not in unchanged
+        if is_changed:
+            found += advice.request_warnings(task)
+            found += advice.warnings(task.target, task.args, task.kwargs)
+            found += advice.notify_warnings(task.notify, task.schedule)
+            found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
         found += wait_warnings.get(task.id, ())
         if task.id in without_readers:
             found.append(NO_READER)
         found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
-        found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)
+        found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware, is_changed=is_changed)
         saved.append(Saved(task, found))
     return saved
 

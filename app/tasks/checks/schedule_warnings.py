@@ -19,7 +19,7 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 """A time that has passed by less than this means now."""
 
 
-def of_task(session: Session, task: Task, now: datetime, *, uses_planned_for: bool) -> list[str]:
+def of_task(session: Session, task: Task, now: datetime, *, uses_planned_for: bool, is_changed: bool) -> list[str]:
     """Return the warnings about the coming slots of a task, and about its calendar."""
     schedule_type = schedule_types.of(task.schedule)
     if schedule_type.has_chosen_time:
@@ -28,7 +28,7 @@ def of_task(session: Session, task: Task, now: datetime, *, uses_planned_for: bo
     name = task.schedule.get("calendar")
     calendar = session.get(Calendar, name) if name else None
     found = []
-    if task.next_run_at is not None and schedule_type.is_recurring:
+    if is_changed and task.next_run_at is not None and schedule_type.is_recurring:
         days = calendar.working_days if calendar else None
         minute = now.replace(second=0, microsecond=0)
         with suppress(errors.Invalid):  # a task whose schedule is unreadable or too slow can still be changed

@@ -226,3 +226,16 @@ def test_a_management_command_takes_no_other_settings_or_path(system):
         assert "can run any code" in refusal(system, "shop/manage.py:greet", **fields)
     run = run_of(system, "shop/manage.py:greet", args=["ab", "--pythonp=/"])
     assert run["error"]["type"] == "NotAllowed"
+
+
+def test_apply_shows_the_changed_argument_and_repeats_no_advice(system, punctual, tmp_path):
+    def apply(**kwargs):
+        schedule = {"type": "cron", "expression": "30 2 * * *", "timezone": "Europe/Berlin"}
+        task = {"name": "echo", "target": "shop/app.jobs:echo", "schedule": schedule, "kwargs": kwargs}
+        (tmp_path / "tasks.yaml").write_text(json.dumps([task]))
+        return punctual("apply", str(tmp_path / "tasks.yaml"), "--owner", "shop")
+
+    assert "warning: echo" in apply(report={"region": "eu", "days": 1}, other="unchanged").stderr
+    assert "warning" not in apply(report={"region": "eu", "days": 1}, other="unchanged").stderr
+    [row] = apply(report={"days": 1, "region": "us"}, other="unchanged").stdout.splitlines()[1:]
+    assert row.split() == ["update", "echo", "kwargs.report.region", "eu", "us"]
