@@ -34,7 +34,7 @@ def test_a_delivery_names_the_task_and_the_host_of_its_webhook(system, app, rece
 @pytest.mark.parametrize("shard_count", [2])
 def test_filters_and_the_deletion_of_a_limit_cover_all_shards(system, app):
     system.call("PUT", "/limits/crm", json={"concurrency": 1})
-    fields = {"limit": "crm", "labels": {"team": "a"}, "schedule": {"type": "cron", "expression": "0 12 * * *"}}
+    fields = {"limit": "crm", "labels": {"team": "a"}, "schedule": {"type": "cron", "expression": "0 18 * * *"}}
     for shard in range(2):
         system.create(name=f"in-shard-{shard}", shard=shard, **fields)
     browser = routes.sign_in(app, KEY)
