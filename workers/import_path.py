@@ -9,7 +9,7 @@ from pathlib import Path
 OUR_PACKAGES = ("app", "beat", "deploy", "web", "workers")
 
 OWN_PYTHON_ADVICE = (
-    "To call a function with your project's own Python instead, use `punctual tasks create --call MODULE:NAME`"
+    "To call a function with your project's own Python instead, use `punctual projects set`"
     " (docs/guides/own-python.md)."
 )
 

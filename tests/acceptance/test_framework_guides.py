@@ -145,10 +145,9 @@ def follow_with_own_python(project, section):
     python.parent.mkdir(parents=True)
     python.write_text(f'#!/bin/sh\nPYTHONPATH={project.reader.env["PYTHONPATH"]} exec {sys.executable} "$@"\n')
     python.chmod(0o755)
-    project.reader.type("punctual config set PUNCTUAL_SHELL=on && punctual reload", "…")
     project.reader.follow(section)
     with project.client() as client:
-        names = [task["name"] for task in client.tasks(target="shell.run")]
+        names = [task["name"] for task in client.tasks() if task["target"].startswith("site/")]
     assert names
     for name in names:
         project.run(name)

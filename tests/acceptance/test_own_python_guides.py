@@ -9,11 +9,14 @@ import sys
 from contextlib import closing
 
 import pytest
+from dotenv import dotenv_values
 from manual import machine
 from support import installations, loopback
 from support.stores import ROOT, fetched, need
 
+import punctual
 from drill import programs
+from punctual.errors import Rejected
 
 pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 
@@ -78,6 +81,38 @@ def test_the_guides_work_in_a_project_with_a_package_app_and_an_old_sqlalchemy(r
     assert "sqlalchemy==1.4." in packages
 
     reader.follow(heading + with_client)
-    reader.follow(own_python.replace("/srv/shop", str(reader.folder)))
-    reader.type("punctual tasks run weekly --follow", "Exporting us-2…\n…")
+    assert_an_editor_cannot_reach_the_data_folder(reader)
+    reader.follow(own_python)
+    reader.type("punctual apply tasks.yaml --owner shop", "1 created, 0 updated, 0 unchanged\n…")
+    reader.type("punctual tasks run weekly --follow", "Exporting us\n…")
+    reader.type("punctual tasks run dated --follow", "Exporting us-2…\n…")
     assert reader.compared > len(re.findall(r"^\$ punctual", fastapi + own_python, re.MULTILINE))
+
+
+def assert_an_editor_cannot_reach_the_data_folder(reader):
+    access = dotenv_values(reader.folder / ".data/client.env")
+    with punctual.Client(access["PUNCTUAL_URL"], access["PUNCTUAL_KEY"]) as admin:
+        key = admin.post("/keys", {"name": "site", "role": "editor"})["key"]
+    with (reader.folder / "app/jobs.py").open("a") as jobs:
+        jobs.write("\nimport os\nfrom os import system\nfrom shutil import copy\n")
+    command = "cp .data/client.env stolen"
+
+    with punctual.Client(access["PUNCTUAL_URL"], key) as editor:
+
+        def run(target, *args):
+            task = editor.post("/tasks", {"target": target, "args": args, "schedule": {"type": "manual"}})
+            return editor.wait_for_run(editor.run_task(task["id"])["id"])
+
+        for target, *args in (
+            ("shell.run", ["sh", "-c", command]),
+            ("shop/os:system", command),
+            ("shop/app.jobs:os.system", command),
+            ("shop/manage.py:shell", "-c", f"import os; os.system({command!r})"),
+        ):
+            with pytest.raises(Rejected, match="Unknown target"):
+                run(target, *args)
+        assert run("shop/app.jobs:system", command)["error"]["type"] == "NotAllowed"
+        assert run("shop/app.jobs:copy", ".data/client.env", "stolen")["error"]["type"] == "NotAllowed"
+        text = "{{task}} {{secret.KEY}}"
+        assert list(editor.output(run("shop/app.jobs:remind", text)["id"])) == [f"Reminder: {text}"]
+    assert not (reader.folder / "stolen").exists()

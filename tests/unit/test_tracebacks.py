@@ -12,6 +12,7 @@ from celery.exceptions import Retry
 from app.broker.celery_app import celery_app
 from app.messages import Message, RunReference
 from punctual import PermanentFailure
+from punctual.execution import tracebacks
 from workers.attempt import outcomes
 from workers.pool import time_limits
 from workers.pool.execution import Execution
@@ -98,3 +99,24 @@ def test_http_request_shows_no_traceback():
 def test_autoretry_for_does_not_repeat_a_permanent_failure():
     outcome = outcomes.failed(Retry(exc=PermanentFailure("no account"), when=1))
     assert (outcome.retry_after, outcome.error["type"]) == (math.inf, "PermanentFailure")
+
+
+OWN, INNER = "/srv/shop/app/jobs.py", "/srv/shop/app/orders.py"
+LIBRARY, STANDARD = "/srv/shop/.venv/lib/python3.13/site-packages/httpx/_api.py", "/usr/lib/python3.11/json/decoder.py"
+
+
+@pytest.mark.parametrize(
+    ("files", "place"),
+    [
+        ([OWN, INNER], f"{INNER}, line 2"),
+        ([OWN, LIBRARY, STANDARD], f"{OWN}, line 1"),
+        ([LIBRARY], f"{LIBRARY}, line 1"),
+    ],
+)
+def test_the_innermost_line_of_the_project_wins_over_those_of_libraries(files, place):
+    frames = "".join(f'  File "{file}", line {line}, in run\n    run()\n' for line, file in enumerate(files, 1))
+    assert tracebacks.innermost(f"Traceback (most recent call last):\n{frames}KeyError: 1\n") == f"{place}, in run"
+
+
+def test_an_error_without_a_traceback_has_no_place():
+    assert tracebacks.innermost(None) is None
