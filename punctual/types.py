@@ -27,6 +27,8 @@ class TaskHealth(TypedDict):
     last_success_at: str | None
     run_id: str | None
     error: dict[str, Any] | None
+    running_id: str | None
+    running_since: str | None
 
 
 class Task(TypedDict):

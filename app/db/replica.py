@@ -8,6 +8,7 @@ import math
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime, timedelta
 from functools import cache
 
 from sqlalchemy import ColumnElement, Engine, func, literal_column, select
@@ -54,6 +55,14 @@ def on_primary(actor: object = None) -> Iterator[Session]:
     """Open a read-only session with current data."""
     with db.session_on(db.shard_engines().read_only, actor) as session:
         yield session
+
+
+def complete_until(session: Session, now: datetime) -> datetime:
+    """Return a time up to which a session of `reading` sees every commit."""
+    replica = replica_monitor()
+    if replica is None or session.connection().engine.pool is not replica.engine.pool:
+        return now
+    return now - timedelta(seconds=min(clock.monotonic() - replica.synced_until, MAX_LAG))
 
 
 @cache

@@ -31,6 +31,7 @@ from app.queries.pagination import Page as Page
 from app.queries.runs import Outcomes as Outcomes
 from app.queries.runs import RunDetail as RunDetail
 from app.queries.runs import count_runs as count_runs
+from app.queries.runs import durations as durations
 from app.queries.runs import history as history
 from app.queries.runs import last_runs as last_runs
 from app.queries.runs import matching_runs as matching_runs

@@ -51,6 +51,10 @@ class TaskHealth:
     """The last failed run."""
     error: dict[str, Any] | None
     """The error of that run, or of a Celery call that it has sent."""
+    running_id: UUID | None
+    """The run that has been running the longest."""
+    running_since: datetime | None
+    """When its current attempt started."""
     paused_by: str | None
     """The name of the actor who paused the task, `Punctual` if it did so by itself, or None if this is unknown."""
     paused_by_id: str | None
@@ -104,6 +108,8 @@ _HEALTH = text(f"""
             WHERE task_id = tasks.id AND closed_at IS NULL AND kind IN ('failed', 'late', 'missed')
         ) AS since,
         coalesce(failing.occurrences, 0) AS failures,
+        running.id AS running_id,
+        running.attempt_started_at AS running_since,
         last_failure.id AS run_id,
         coalesce(
             last_failure.error,
@@ -142,6 +148,11 @@ _HEALTH = text(f"""
         SELECT id, error FROM runs
         WHERE task_id = tasks.id AND scheduled_for BETWEEN failing.last_slot AND failing.last_slot OFFSET 0
     ) AS last_failure ON true
+    LEFT JOIN (
+        SELECT DISTINCT ON (task_id) task_id, id, attempt_started_at FROM runs
+        WHERE state = 'running' AND finished_at IS NULL AND task_id = ANY (:task_ids)
+        ORDER BY task_id, attempt_started_at
+    ) AS running ON running.task_id = tasks.id
     LEFT JOIN LATERAL (
         SELECT last_seen_at
         FROM incidents WHERE task_id = tasks.id AND kind = 'paused' AND closed_at IS NULL AND tasks.state = 'paused'

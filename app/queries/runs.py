@@ -10,6 +10,7 @@ from uuid import UUID
 from sqlalchemy import (
     ARRAY,
     ColumnElement,
+    Interval,
     Select,
     Subquery,
     Uuid,
@@ -21,6 +22,7 @@ from sqlalchemy import (
     literal,
     select,
     true,
+    tuple_,
 )
 from sqlalchemy.orm import Session
 
@@ -45,6 +47,15 @@ AmongTasks = Callable[[Any], ColumnElement[bool]]
 """Returns the condition that a column has the id of one of some tasks."""
 
 _NAMED = Task.__table__.alias("named").c
+
+_IS_OF_RUN = (Attempt.run_id == Run.id) & (Attempt.scheduled_for == Run.scheduled_for)
+_PAST_TIME = select(func.sum(Attempt.finished_at - Attempt.started_at)).where(_IS_OF_RUN).scalar_subquery()
+_CURRENT_TIME = case(
+    (exists().where(_IS_OF_RUN, Attempt.attempt == Run.attempt), None),  # it has ended, and is among the past ones
+    else_=func.coalesce(Run.finished_at, func.statement_timestamp()) - Run.attempt_started_at,
+)
+DURATION = func.coalesce(_PAST_TIME + _CURRENT_TIME, _PAST_TIME, _CURRENT_TIME, type_=Interval()).label("duration")
+"""The time of a run's attempts, without the waits between them. Null before the first start."""
 
 NEWEST_SLOT = Order(column=Run.scheduled_for, ascending=False, parse=pagination.parse_time)
 
@@ -246,7 +257,7 @@ def history(session: Session, task_id: UUID, count: int, until: datetime | None 
 
     With `until`, return the runs up to this slot, and the run that follows it.
     """
-    columns = (Run.id, Run.scheduled_for, Run.state, Run.attempt_started_at, Run.finished_at)
+    columns = (Run.id, Run.scheduled_for, Run.state, Run.attempt_started_at, Run.finished_at, DURATION)
     error = (Run.error["type"].astext, ": ", func.left(Run.error["message"].astext, ERROR_SHOWN))
     query = select(*columns, func.concat(*error).label("error"), Run.error["cause"].astext.label("cause")).where(
         Run.task_id == task_id
@@ -256,6 +267,23 @@ def history(session: Session, task_id: UUID, count: int, until: datetime | None 
     if until:
         runs_ += session.execute(query.where(Run.scheduled_for > until).order_by(Run.scheduled_for).limit(1)).all()
     return runs_
+
+
+def durations(session: Session, runs_: Sequence[Run]) -> dict[UUID, timedelta]:
+    """Return the DURATION of each run that has one, with at most one statement per shard."""
+    found, others = {}, []
+    for each in runs_:
+        if each.state == RunState.SUCCEEDED and each.attempt == 1 and each.finished_at and each.attempt_started_at:
+            found[each.id] = each.finished_at - each.attempt_started_at
+        elif each.started_at:
+            others.append(each)
+
+    def read(shard: Session, task_ids: list[UUID]) -> dict[UUID, timedelta]:
+        keys = [(each.id, each.scheduled_for) for each in others if each.task_id in task_ids]
+        rows = shard.execute(select(Run.id, DURATION).where(tuple_(Run.id, Run.scheduled_for).in_(keys)))
+        return {run_id: duration for run_id, duration in rows if duration is not None}
+
+    return found | shards.ask_by_task(session, {each.task_id for each in others}, read)
 
 
 class Outcomes(NamedTuple):

@@ -401,6 +401,8 @@ class TaskHealthSchema(Schema):
         allow_none=True,
         metadata={"description": "The error of the last failed run, while the task is failing."},
     )
+    running_id = fields.UUID(allow_none=True, metadata={"description": "The run that has been running the longest."})
+    running_since = Time(allow_none=True, metadata={"description": "When the current attempt of that run started."})
 
 
 class ListedTaskSchema(TaskSchema):

@@ -13,6 +13,7 @@ from app import clock, db, models, queries
 from app.enums import TaskState
 from app.models import Task
 from app.obstacles import inspection
+from app.queries import previews
 from app.tasks import chains, lifecycle
 from app.tasks.checks import consequences
 from app.tasks.pauses import paused_slots, stops
@@ -44,6 +45,7 @@ class DryResult(BulkResult):
 
     total: int
     items: Sequence[Fields]
+    as_of: datetime | None = None
 
 
 def create_dry(session: Session, now: datetime, items: Sequence[Fields]) -> DryResult:
@@ -74,8 +76,8 @@ def pause(
     is_unpaused = (Task.state == TaskState.ACTIVE) | stops.IS_ONLY_DISABLED
     query = _matching(session, filters, TaskState.ACTIVE, is_unpaused)
     if dry_run:
-        return _dry_result(session, query)
-    is_of_all = not any(value for name, value in filters.items() if name != "state")
+        return _dry_result(session, now, query)
+    is_of_all = not any(value for name, value in filters.items() if name not in {"state", "as_of"})
     if note and is_of_all:
         tasks, more = _lock_for_maintenance(session, query, note)
         lifecycle.pause_all(session, now, tasks, note, until, since)
@@ -109,7 +111,7 @@ def change_maintenance(
     query = _matching(session, {"maintenance": note}, TaskState.PAUSED)
     differs = Task.resumes_at.is_distinct_from(until) | (Task.maintenance != since)
     if dry_run:
-        return _dry_result(session, query.where(differs))
+        return _dry_result(session, now, query.where(differs))
     tasks, more = _lock(session, query.where(differs))
     lifecycle.pause_all(session, now, tasks, note, until, since)
     return BulkResult(tasks=len(tasks), more=more)
@@ -121,7 +123,7 @@ def resume(
     """End pauses. Disabled tasks stay disabled."""
     query = _matching(session, filters, TaskState.PAUSED, stops.IS_PAUSED)
     if dry_run:
-        return _dry_result(session, query)
+        return _dry_result(session, now, query)
     tasks, more = _lock(session, query)
     deadline = clock.monotonic() + TIME_LIMIT
     resumed, with_backlogs = [], []
@@ -152,7 +154,7 @@ def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = 
     matching = query.with_only_columns(Task.id).correlate(None)
     if dry_run:
         chains.require_unfollowed(session, matching, spared=matching)
-        return _dry_result(session, query)
+        return _dry_result(session, now, query)
     task_ids = _first_ids(session, query)
     more = len(task_ids) > MAX_BULK
     if more:  # followers first, so that none is left without its predecessor between two calls
@@ -188,6 +190,9 @@ def _matching(
     """Return a query for the tasks that match the filters and are in the required state, or meet `in_state`."""
     conditions = dict(filters)
     state = conditions.pop("state", required_state)
+    was_previewed = previews.task_is_unchanged(
+        conditions.pop("as_of", None), was_completed=state == TaskState.COMPLETED
+    )
     if required_state and state != required_state:
         return select(Task).where(false())
     if state == TaskState.DELETED:
@@ -196,7 +201,7 @@ def _matching(
         in_state = Task.state == state if state else Task.state != TaskState.DELETED
     matches = queries.task_filter(**conditions)
     candidates = queries.candidates(session, **conditions)
-    return select(Task).where(in_state, ~models.is_system(Task), matches, candidates.include())
+    return select(Task).where(in_state, ~models.is_system(Task), matches, was_previewed, candidates.include())
 
 
 def _lock(session: Session, query: Select[Task]) -> tuple[Sequence[Task], bool]:
@@ -214,13 +219,13 @@ def _first_ids(session: Session, query: Select[Task]) -> Sequence[UUID]:
     return session.scalars(query.with_only_columns(Task.id).order_by(Task.id).limit(MAX_BULK + 1)).all()
 
 
-def _dry_result(session: Session, query: Select[Task]) -> DryResult:
+def _dry_result(session: Session, now: datetime, query: Select[Task]) -> DryResult:
     """Name the tasks that `_lock` would return. It takes no locks, because beats skip locked tasks."""
     named = query.with_only_columns(Task.id, Task.name, Task.note, func.count().over().label("total"))
     rows = session.execute(named.order_by(Task.id).limit(MAX_BULK)).all()
     if not rows:
-        return DryResult(tasks=0, more=False, total=0, items=[])
+        return DryResult(tasks=0, more=False, total=0, items=[], as_of=now)
     by_name = sorted(rows, key=lambda row: row.name)
     items = [{"id": row.id, "name": row.name, "note": row.note} for row in by_name]
     total = rows[0].total
-    return DryResult(tasks=len(rows), more=total > len(rows), total=total, items=items)
+    return DryResult(tasks=len(rows), more=total > len(rows), total=total, items=items, as_of=now)

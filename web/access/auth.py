@@ -76,6 +76,7 @@ VIEWER = dict.fromkeys(
         "ui.show_calendar",
         "ui.show_maintenance",
         "ui.show_manual",
+        "ui.show_output",
         "ui.show_pipeline",
         "ui.show_run",
         "ui.show_task",

@@ -11,6 +11,7 @@ from typing import Any
 from uuid import UUID
 
 import flask
+from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, schemas, shards
 from app.access.actors import Actor
@@ -51,9 +52,18 @@ blp = Blueprint("runs", "Executions of tasks.")
 @blp.view("GET", "/runs")
 @blp.arguments(web_schemas.RunsQuerySchema, location="query")
 @blp.response(200, web_schemas.RunPageSchema)
-def index(query: Fields) -> queries.Page[models.Run]:
+def index(query: Fields) -> Fields:
     """List runs by scheduled time, newest first."""
-    return lists.read(queries.runs, query, lists.RUNS)
+    return lists.read(_list, query, lists.RUNS)
+
+
+def _list(session: Session, *, with_durations: bool = False, **query: Any) -> Fields:
+    page = queries.runs(session, **query)
+    listed: Fields = {"items": page.items, "next": page.next}
+    if with_durations:
+        durations = queries.durations(session, page.items)
+        listed["durations_ms"] = {run_id: each.total_seconds() * 1000 for run_id, each in durations.items()}
+    return listed
 
 
 @blp.view("GET", "/runs/<uuid:run_id>")

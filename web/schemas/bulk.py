@@ -30,6 +30,23 @@ class ActionSchema(Schema):
     dry_run = Boolean(
         load_default=False, metadata={"description": "Count and name what would change, and change nothing."}
     )
+    as_of = Time(
+        metadata={"description": "The `as_of` of a dry run. Leave out the items that appeared or changed after it."}
+    )
+
+
+class ResultSchema(Schema):
+    """The base of the results of bulk actions."""
+
+    as_of = fields.AwareDateTime(
+        metadata={"description": f"Send it with the action, to change only the items that match now. {ONLY_DRY}"}
+    )
+
+    @ma.post_dump
+    def _omit_null(self, data: Fields, **_: Any) -> Fields:
+        if not data.get("as_of"):
+            data.pop("as_of", None)
+        return data
 
 
 def pop_dry_run(query: Fields, body: Fields) -> bool:
@@ -90,7 +107,7 @@ class WarningsSchema(Schema):
         return data
 
 
-class DoneManySchema(WarningsSchema):
+class DoneManySchema(WarningsSchema, ResultSchema):
     """Number of affected tasks, and whether there are more."""
 
     tasks = fields.Integer(metadata={"description": "Number of affected tasks."})
@@ -142,7 +159,7 @@ class CancelManySchema(RunFilterSchema):
 
     @ma.validates_schema
     def _require_filter(self, data: Fields, **_: Any) -> None:
-        if not data.keys() - {"dry_run"}:
+        if not data.keys() - {"dry_run", "as_of"}:
             raise ma.ValidationError("Select the runs by state, task_id, since or until.", "state")
 
 
@@ -155,7 +172,7 @@ class AffectedRunSchema(Schema):
     scheduled_for = Time(metadata={"description": "Its slot."})
 
 
-class CancelledSchema(Schema):
+class CancelledSchema(ResultSchema):
     """The result of a bulk cancellation."""
 
     runs = fields.Integer(metadata={"description": "Number of cancelled runs, or of matching runs for a dry run."})
@@ -163,7 +180,7 @@ class CancelledSchema(Schema):
     items = fields.List(fields.Nested(AffectedRunSchema), metadata={"description": ONLY_DRY})
 
 
-class RetriedSchema(WarningsSchema):
+class RetriedSchema(WarningsSchema, ResultSchema):
     """The result of a bulk retry."""
 
     runs = fields.Integer(metadata={"description": "Number of retried runs, or of matching runs for a dry run."})

@@ -18,10 +18,11 @@ from app.models import Incident
 from app.monitoring import causes, dismissals
 from app.notifications import deliveries
 from app.queries import IncidentGroup, TaskHealth
+from app.queries.previews import incident_was_open
 from web.access import auth
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
-from web.ui import filters, form_values, rendering
+from web.ui import filters, form_values, once, previews, rendering
 from web.ui.rendering import blp, page, redirect_back
 
 LIMIT = 50
@@ -97,13 +98,15 @@ def incidents() -> flask.Response:
 
 
 @blp.post("/tasks/<uuid:task_id>/dismiss")
+@once.view
 def dismiss_failure(task_id: UUID) -> flask.Response:
     """Dismiss the incidents of a task about past delays, or all of them if it has no run left."""
     with auth.transaction() as session:
         task = queries.task(session, task_id)
-        number = dismissals.dismiss_matching(session, db.now(session), Incident.task_id == task.id)
+        was_shown = (Incident.task_id == task.id) & incident_was_open(previews.as_of())
+        number = dismissals.dismiss_matching(session, db.now(session), was_shown)
         if not number and queries.incidents(session, is_open=True, task_id=task_id, limit=1, after=None).items:
-            raise errors.Conflict(dismissals.ONGOING)
+            raise errors.Conflict(f"Nothing was dismissed. The problem may have occurred again. {dismissals.ONGOING}")
     return redirect_back("Incident dismissed.", flask.url_for("ui.show_task", task_id=task_id))
 
 
@@ -112,7 +115,8 @@ def dismiss_cause() -> flask.Response:
     """Dismiss the incidents with one cause."""
     form_values.check_action_filters(flask.request.args, ("cause",))
     cause = schemas.load(QUERY, {"cause": flask.request.args.get("cause", "")})["cause"]
-    numbers = shard_bulk.in_each(partial(dismissals.dismiss_matching, condition=Incident.cause == cause))
+    was_shown = (Incident.cause == cause) & incident_was_open(previews.as_of())
+    numbers = shard_bulk.in_each(partial(dismissals.dismiss_matching, condition=was_shown))
     number, rest = sum(numbers), " Repeat this for the rest." if dismissals.MAX_DISMISSED in numbers else ""
     return redirect_back(f"{filters.count(number, 'incident')} dismissed.{rest}", flask.url_for("ui.incidents"))
 

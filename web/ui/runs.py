@@ -10,13 +10,16 @@ from typing import Any
 from uuid import UUID
 
 import flask
+from sqlalchemy.orm import Session
 
 from app import clock, db, errors, models, queries, schemas
 from app.bulk_runs import cancellations, retries
-from app.enums import OPEN, Role, RunState
+from app.enums import OPEN, Action, Role, RunState
 from app.json_values import format_time
+from app.models import Run
 from app.monitoring import nodes
 from app.monitoring.statistics import durations
+from app.queries.output import whole_text
 from app.runs import other_arguments, transitions
 from app.schedules import timezones
 from app.schemas.fields import Choice, Text
@@ -26,7 +29,7 @@ from web.access import auth
 from web.incoming import lists
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
-from web.ui import charts, form_values, once, rendering, timelines
+from web.ui import charts, form_values, once, previews, rendering, timelines
 from web.ui.fields import run_dialog
 from web.ui.filters import count, error_kind, exact
 from web.ui.rendering import blp, page, redirect, redirect_back
@@ -65,6 +68,9 @@ COUNTED_TABS = ("failed", "running", "waiting")
 MAX_COUNTED = 1_000
 """Maximum number of runs that a tab counts."""
 
+NONE_RETRIED = "No run was retried. These runs have not failed, were already retried, or belong to deleted tasks."
+NONE_CANCELLED = "No run was cancelled. These runs have changed their status, or are already being cancelled."
+
 
 class FilterSchema(web_schemas.RunsQuerySchema):
     """The filters of the list. The page shows an error for each invalid one and still lists runs."""
@@ -73,6 +79,10 @@ class FilterSchema(web_schemas.RunsQuerySchema):
     target = Text(0, 255)
     cause = Text(1, 2000)
     q = Text(0, 200)
+    period = Choice(["all"])
+
+    def __init__(self) -> None:
+        super().__init__(exclude=["with_durations"])  # the page always shows them
 
 
 @blp.get("/runs")
@@ -81,8 +91,9 @@ def all_runs() -> flask.Response:
     zone = rendering.zone().key
     query = form_values.with_instants(rendering.query_parameters(), zone)
     now = clock.now().replace(microsecond=0, second=0)
-    recent = {} if query.keys() & {"task_id", "cause", "since", "until"} else {"since": now - PERIOD}
-    filters, problems = form_values.filters(FilterSchema(), query)
+    recent = {} if query.keys() & {"task_id", "cause", "since", "until", "period"} else {"since": now - PERIOD}
+    filters, problems = form_values.filters(FilterSchema(), query, since="Scheduled from", until="To")
+    filters.pop("period", None)
     tab = filters.pop("state", None)
     run_filters = _in_tab(filters, tab, recent)
     task = None
@@ -92,6 +103,8 @@ def all_runs() -> flask.Response:
     run_page = lists.read(queries.runs, run_filters | {"limit": LIMIT}, lists.RUNS)
     matching = None
     with auth.reading() as session:
+        times = queries.durations(session, run_page.items)
+        targets = [each.target.name for each in queries.targets(session)]
         counts = {
             name: queries.count_runs(session, MAX_COUNTED + 1, **_filters(_in_tab(filters, name, recent)))
             for name in COUNTED_TABS
@@ -102,6 +115,8 @@ def all_runs() -> flask.Response:
     return page(
         "runs",
         runs=run_page,
+        durations=times,
+        targets=targets,
         query=query | ({"since": format_time(run_filters["since"])} if "since" in run_filters else {}),
         tabs=[None, *TABS],
         tab=tab,
@@ -134,7 +149,9 @@ def show_run(run_id: UUID) -> flask.Response:
         awaited = chains.awaited_tasks(session, kwargs) if task.is_wait and run.target == task.target else {}
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs} | queries.own_arguments(run)
         is_unsaved = other_arguments.are_unsaved(session, run, task)
-        form = run_dialog.fill(session, task.target, **arguments) if run.state == RunState.FAILED else None
+        # also for an open run, which may fail while it is watched
+        form = run_dialog.fill(session, task.target, **arguments) if run.state != RunState.SUCCEEDED else None
+        cancelled_by = _cancelled_by(session, run)
         repeat = other_arguments.find_repeat(session, run) if run.state == RunState.FAILED else None
         effects = consequences.of_run(session, run, now)
     place = next(number for number, each in enumerate(history) if each.id == run.id)
@@ -160,6 +177,8 @@ def show_run(run_id: UUID) -> flask.Response:
         "usual": usual,
         "call": SimpleNamespace(target=run.target, args=args, kwargs=kwargs),
         "form": form,
+        "duration": history[place].duration,
+        "cancelled_by": cancelled_by,
         "planned_for": exact(run.planned_for or run.scheduled_for, timezones.find(models.timezone_of(task)) or "UTC"),
         "uses_scheduled_for": "scheduled_for" in str(arguments).lower(),
         "repeat": repeat,
@@ -172,7 +191,23 @@ def show_run(run_id: UUID) -> flask.Response:
     return page("run", **values)
 
 
+@blp.get("/runs/<uuid:run_id>/output")
+def show_output(run_id: UUID) -> flask.Response:
+    """Return the whole output of an attempt, of which the run's page has only the start and the end."""
+    with auth.transaction() as session:
+        run = queries.run(session, run_id).run
+        attempt = flask.request.args.get("attempt", run.attempt, int)
+        if not 1 <= attempt <= run.attempt:
+            raise errors.NotFound(f"This run has {count(run.attempt, 'attempt')}.")
+        text, _ = whole_text(session, run, attempt)
+    response = flask.Response(text, content_type="text/plain; charset=utf-8")
+    if flask.request.args.get("download"):
+        response.headers.set("Content-Disposition", "attachment", filename=f"run-{run_id.hex[:8]}-{attempt}.log")
+    return response
+
+
 @blp.post("/runs/<uuid:run_id>/cancel")
+@once.view
 def cancel_run(run_id: UUID) -> flask.Response:
     with auth.transaction() as session:
         run = transitions.cancel(session, db.now(session), run_id)
@@ -181,24 +216,21 @@ def cancel_run(run_id: UUID) -> flask.Response:
 
 
 @blp.post("/runs/<uuid:run_id>/retry")
+@once.view
 def retry_run(run_id: UUID) -> flask.Response:
     """Retry a run, or show a new one with other arguments."""
-    try:
-        with auth.transaction() as session:  # a separate one, because the retry must read the run after locking it
-            fields = run_dialog.read(session, queries.run(session, run_id).run.task_id)
-        with auth.transaction() as session:
-            started = UUID(once.act(lambda: str(retries.retry_one(session, db.now(session), run_id, **fields).id)))
-    except errors.Invalid as exc:
-        return rendering.back_to_dialog(exc)
+    with auth.transaction() as session:
+        fields = run_dialog.read(session, queries.run(session, run_id).run.task_id)
+        session.expunge_all()  # the retry must read the run after locking it
+        started = retries.retry_one(session, db.now(session), run_id, **fields).id
     task_actions.flash_run_warnings(started)
-    return (
-        redirect_back("Retry started.", _address(run_id))
-        if started == run_id
-        else redirect("Run started.", _address(started))
-    )
+    if started == run_id:
+        return redirect_back("Retry started.", _address(run_id))
+    return redirect("Run started.", _address(started))
 
 
 @blp.post("/runs/<uuid:run_id>/save-arguments")
+@once.view
 def save_arguments(run_id: UUID) -> flask.Response:
     """Give a task the arguments of one of its runs, unless the task has changed since the page was shown."""
     version = flask.request.args.get("version", type=int)
@@ -217,7 +249,7 @@ def save_arguments(run_id: UUID) -> flask.Response:
 def cancel_runs() -> flask.Response:
     """Cancel the selected runs, or all open runs that match the filters in the address."""
     result = shard_bulk.change_runs(partial(cancellations.cancel, **_selected()))
-    return redirect_back(_done("Cancelling", result), flask.url_for("ui.all_runs"))
+    return redirect_back(_done(result), flask.url_for("ui.all_runs"))
 
 
 def _selected() -> dict[str, Any]:
@@ -228,10 +260,14 @@ def _selected() -> dict[str, Any]:
     filters = schemas.load(schema, flask.request.args.to_dict())
     if filters.keys().isdisjoint({"state", *FILTERS}):
         raise errors.Malformed("Select runs, or filter the list. Nothing was changed.")
-    return _filters(_in_tab(filters, filters.get("state"), {}))
+    return _filters(_in_tab(filters, filters.get("state"), {})) | {"as_of": previews.as_of()}
 
 
-def _done(verb: str, result: retries.RetryResult | cancellations.CancelResult) -> str:
+def _done(result: retries.RetryResult | cancellations.CancelResult) -> str:
+    is_retry = isinstance(result, retries.RetryResult)
+    if not result.runs:
+        return NONE_RETRIED if is_retry else NONE_CANCELLED
+    verb = "Retrying" if is_retry else "Cancelling"
     rest = " There are more. Repeat this for the rest." if result.more else ""
     return f"{verb} {count(result.runs, 'run')}.{rest}"
 
@@ -247,7 +283,7 @@ def retry_runs() -> flask.Response:
     options["skip_repeated"] = "skip_repeated" in flask.request.form
     with auth.bulk_transaction():
         retry = partial(shard_bulk.retry_runs, respect_overlap=True, **_selected() | options)
-        message = once.act(lambda: _done("Retrying", retry()))
+        message = once.act(lambda: _done(retry()))
     if not filters:
         return redirect_back(message, flask.url_for("ui.all_runs"))
     filters.pop("state", None)  # the runs are no longer failed
@@ -288,6 +324,13 @@ def streak(history: Sequence[Any]) -> Streak | None:
         is_whole=len(same) < len(history),
         last_success=next(succeeded, None),
     )
+
+
+def _cancelled_by(session: Session, run: Run) -> str | None:
+    if run.state != RunState.CANCELLED:
+        return None
+    entries = queries.audit(session, subject_id=str(run.id), action=Action.CANCEL, limit=1, after=None).items
+    return entries[0].actor_name if entries else None
 
 
 def _response(run: Any) -> dict[str, Any] | None:

@@ -134,8 +134,9 @@ def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion
     if not changed:
         return
     fields = schemas.load(versions.SCHEMA, wanted)
-    if "schedule" in changed:
-        _require_coming(wanted["schedule"], now)
+    if would_run_at_once(task, earlier, now):
+        problem = "The time of this version has passed, so it would run at once. Change the task instead."
+        raise errors.Invalid(errors={"version": [problem]})
     if wanted["schedule"]["type"] == task.schedule["type"]:
         fields["schedule"] = dict.fromkeys(task.schedule) | fields["schedule"]  # otherwise a change keeps omitted parts
     # always with `catchup`, because another kind of schedule resets a window that is not given
@@ -156,10 +157,15 @@ def _schedule_of(session: Session, task: Task, earlier: TaskVersion) -> dict[str
     return schedule | {"task": str(earlier.predecessor_id) if is_ambiguous else name}
 
 
-def _require_coming(schedule: dict[str, Any], now: datetime) -> None:
-    if is_one_time(schedule) and datetime.fromisoformat(schedule["at"]) <= now:
-        problem = f"This version was due at {schedule['at']}, so it would run at once. Change the task instead."
-        raise errors.Invalid(errors={"version": [problem]})
+def would_run_at_once(task: Task, earlier: TaskVersion, now: datetime) -> bool:
+    """Return whether a version cannot be restored, because it would move the task to a time that has passed."""
+    schedule = earlier.definition["schedule"]
+    return schedule != task.schedule and is_one_time(schedule) and datetime.fromisoformat(schedule["at"]) <= now
+
+
+def is_revoked(task: Task) -> bool:
+    """Return whether a deleted task cannot be restored, because its app has revoked the call."""
+    return task.call is not None and task.call_id is None
 
 
 def _undelete(session: Session, now: datetime, task: Task) -> None:
@@ -188,7 +194,7 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
 
 
 def _check(session: Session, task: Task) -> None:
-    if task.call is not None and task.call_id is None:
+    if is_revoked(task):
         raise errors.Conflict("This call has ended, because its app revoked it. Send the call again.")
     arguments.check(
         session, [arguments.fields_to_check({"schedule": task.schedule}, task)], lambda by_index: by_index[0]

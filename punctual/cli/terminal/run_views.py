@@ -16,11 +16,16 @@ MAX_RESULT = 300
 
 
 def _duration(run: Run) -> str | None:
-    """Return the time from the first start to the end, or until now for a running run or attempt."""
-    if not run["started_at"] or not (run["finished_at"] or run.get("state") == "running"):
-        return None
-    end = datetime.fromisoformat(run["finished_at"]) if run["finished_at"] else datetime.now(UTC)
-    return times.duration(max((end - datetime.fromisoformat(run["started_at"])).total_seconds(), 0))
+    """Return the time of a run's attempts, without the waits between them."""
+    seconds = [_seconds(each) for each in run.get("attempts", ()) if each["started_at"]]
+    if run.get("duration_ms") is not None:  # a list has no attempts
+        seconds = [run["duration_ms"] / 1000]
+    return times.duration(sum(seconds)) if seconds else None
+
+
+def _seconds(attempt: Run) -> float:
+    end = datetime.fromisoformat(attempt["finished_at"]) if attempt["finished_at"] else datetime.now(UTC)
+    return max((end - datetime.fromisoformat(attempt["started_at"])).total_seconds(), 0)
 
 
 def _lateness(run: Run) -> str | None:
@@ -48,7 +53,7 @@ ATTEMPT_COLUMNS = {
     "#": Column("attempt"),
     "outcome": Column("outcome", "keep"),
     "started": Column(lambda attempt: times.clock(attempt["started_at"]), "keep"),
-    "took": Column(_duration, "keep"),
+    "took": Column(lambda attempt: _duration({"attempts": [attempt]}), "keep"),
     "worker": Column("worker", is_optional=True),
     "error": Column(_reason),
 }
@@ -82,7 +87,7 @@ def introduce(run: Run) -> None:
 def _headline(run: Run) -> None:
     sign, style = cells.mark(run["state"])
     state = run["state"] if run["finished_at"] else f"is {run['state']}"
-    took = [f"after {_duration(run)}"] if run["finished_at"] and run["started_at"] else []
+    took = [f"after {_duration(run)}"] if run["finished_at"] and _duration(run) else []
     attempts = [f"(attempt {run['attempt']})"] if run["attempt"] > 1 else []
     screen.line(Cell(sign, style), "Run", *_title(run), Cell(state, style), *took, *attempts)
 

@@ -3,6 +3,7 @@
 import json
 import shlex
 from collections.abc import Collection, Mapping
+from datetime import UTC, datetime
 from typing import Any
 
 from punctual.cli import output, times
@@ -40,14 +41,25 @@ def _obstacles(task: Task) -> list[Mapping[str, str]]:
     return list((task.get("health") or {}).get("obstacles", ()))
 
 
-def _health(task: Task) -> Cell:
-    status = task["health"]["status"] if task.get("health") and task["state"] != "deleted" else task["state"]
-    if status in {"healthy", "late"} and _obstacles(task):
-        status = "cannot run"
-    return Cell(status, cells.mark(status)[1])
+def status(task: Task) -> Cell:
+    word = task["health"]["status"] if task.get("health") and task["state"] != "deleted" else task["state"]
+    if word in {"healthy", "late"} and _obstacles(task):
+        word = "cannot run"
+    return Cell(word, cells.mark(word)[1])
+
+
+def running_for(task: Task) -> str | None:
+    """Return for how long the oldest running attempt of a task has been running."""
+    since = (task.get("health") or {}).get("running_since")
+    if not since:
+        return None
+    return times.duration(max(round((datetime.now(UTC) - datetime.fromisoformat(since)).total_seconds()), 0))
 
 
 def _last_run(task: Task) -> Cell:
+    if duration := running_for(task):  # later runs may have been skipped because of it
+        sign, style = cells.mark("running")
+        return Cell(f"{sign} running for {duration}", style)
     state = task["last_run"]["state"]
     sign, style = cells.mark(state)
     ago = times.relative(task["last_run"]["scheduled_for"])
@@ -90,7 +102,7 @@ def _call(task: Task) -> str:
 COLUMNS = {
     "id": Column("id"),
     "name": Column("name", "cut middle"),
-    "health": Column(_health, "keep"),
+    "health": Column(status, "keep"),
     "last run": Column(_last_run, "keep"),
     "next run": Column(_next_run, "keep"),
     "schedule": Column(lambda task: schedule(task["schedule"]), "cut"),
@@ -151,7 +163,7 @@ def deleted(task: Task) -> None:
 
 
 def show(task: Task) -> None:
-    screen.line(*_title(task), cells.status(_health(task).value))
+    screen.line(*_title(task), cells.status(status(task).value))
     if task["description"]:
         screen.line(task["description"])
     screen.line()
@@ -172,6 +184,8 @@ def _results(task: Task) -> dict[str, Any]:
     if obstacles := _obstacles(task):
         results["Cannot run"] = Cell(" ".join(each["message"] for each in obstacles), "red")
         results["Remedy"] = " ".join(each["remedy"] for each in obstacles)
+    if duration := running_for(task):
+        results["Running"] = Cell(f"for {duration}: run {cells.short_id(health['running_id'])}", "cyan")
     if health.get("since"):
         results["Problem since"] = times.exact(health["since"])
     if health.get("error"):

@@ -68,7 +68,7 @@ function updateTime(element) {
     ago: () => `${dateAndTime(at, false)} · ${relative}`,
     age: () => relative,
     in: () => (seconds > 0 ? relative : readAt - at < 10 * SECOND ? "due" : `${away} overdue`),
-    for: () => new Date(Math.max(0, -seconds) * SECOND).toISOString().slice(seconds > -3600 ? 14 : 11, 19),
+    for: () => (seconds <= -86400 ? away : new Date(Math.max(0, -seconds) * SECOND).toISOString().slice(seconds > -3600 ? 14 : 11, 19)),
     clock: () => dateAndTime(at),
     since: () => `${shortTime(at)} · ${away}`,
     minute: () => shortTime(at),
@@ -123,8 +123,8 @@ async function refresh(part, address, {holdsRows = false, ...options} = {}) {
     showConnectionProblem("");
     showIncidentCount(answer.headers.get("X-Incidents"));
     updateBanner(answer.headers.get("X-Banner"));
-    if (holdsRows && isDialogOpen()) return undefined;  // it was opened while the request was under way
-    if (part === "live") readAt = Date.now() + clockOffset;
+    if ((holdsRows || part === "live") && isDialogOpen()) return undefined;  // it was opened meanwhile
+    if (part === "live") noteReading(answer.headers.get("X-As-Of"));
     if (holdsRows && shownTexts.get(part) === text) return undefined;
     shownTexts.set(part, text);
     return updateBlock(place, text, holdsRows);
@@ -133,6 +133,12 @@ async function refresh(part, address, {holdsRows = false, ...options} = {}) {
   } finally {
     if (requestNumbers.get(part) === number) place.ariaBusy = "false";
   }
+}
+
+/* Forms send the time of the data that the page shows, so that their actions leave out the items that came later. */
+function noteReading(asOf) {
+  readAt = Date.now() + clockOffset;
+  document.querySelectorAll("[name=as_of]").forEach((each) => { each.value = asOf ?? ""; });
 }
 
 /* Fetch the banner if a maintenance has started, changed or ended. */
@@ -186,6 +192,8 @@ function updateBlock(place, text, holdsRows) {
   fields().forEach((each) => typed.set(each.name, each.value));
   const logs = [...place.querySelectorAll(".log")].filter((log) => log.scrollTop + log.clientHeight > log.scrollHeight - 4);
   syncChildren(place, wanted.content);
+  const title = place.querySelector("#tab-title")?.textContent;
+  if (title) document.title = document.title.replace(/^(\(\d+\) )?.*( · [^·]*)$/s, (_, count, name) => (count ?? "") + title + name);
   logs.forEach((log) => { log.scrollTop = log.scrollHeight; });  // follow the output while its end is in view
   fields().forEach((each) => { if (typed.get(each.name)) each.value = typed.get(each.name); });
   updateTimes();
@@ -291,18 +299,6 @@ addEventListener("pageshow", (event) => {
   }
 });
 
-/* Keep the fields of a form in this tab while it is sent. If the session has ended, they are filled in again after the
-   sign-in, and the reader sends the form once more. Only their author gets them, because they may contain secrets. */
-function keepForm(form) {
-  const number = [...document.forms].indexOf(form);
-  if (form.getAttribute("method") !== "post") return;
-  try {
-    sessionStorage.setItem("sent", JSON.stringify([location.pathname, number, [...new FormData(form)], actor]));
-  } catch {
-    // the storage is full or turned off, which must not skip a confirmation
-  }
-}
-
 /* Remove a value from the storage of this tab, and return it. Return null if it is missing or the storage is off. */
 function takeStored(name) {
   try {
@@ -316,28 +312,6 @@ function takeStored(name) {
 
 function unfold(field) {
   field.closest("details")?.setAttribute("open", "");
-}
-
-function restoreForm() {
-  const [path, number, fields, author] = takeStored("sent") || [];
-  if (!actor || author !== actor) return;
-  const form = document.forms[number];
-  if (!form || path !== location.pathname || !document.querySelector(".unsaved")) return;
-  fields.forEach(([name, value]) => typed.set(name, value));
-  for (const field of form.elements) {
-    const values = fields.filter(([name]) => name === field.name).map(([, value]) => value);
-    const {value, checked} = field;
-    if (["checkbox", "radio"].includes(field.type)) field.checked = values.includes(field.value);
-    else if (values.length && field.name !== "csrf_token") field.value = values[0];
-    if (field.value !== value || field.checked !== checked) unfold(field);
-  }
-  form.querySelectorAll("[name=target]").forEach((each) => each.dispatchEvent(new Event("input", {bubbles: true})));
-  if (!form.popover) return;
-  const message = document.querySelector(".unsaved");
-  message.className = "problem";
-  message.role = "alert";
-  form.querySelector("h2").after(message);
-  form.showPopover();
 }
 
 /* Whether a command has a line break that is neither quoted nor continued. Without a shell, the server rejects it. */

@@ -16,8 +16,9 @@ from app.tasks.history import restoring, versions
 from punctual.errors import flat
 from web.access import auth
 from web.schemas.tasks.versions import RestoreSchema
+from web.ui import once
 from web.ui.rendering import blp, page, redirect
-from web.ui.tasks import change_wording, task_actions, task_list
+from web.ui.tasks import change_wording, selection, task_actions
 
 MAX_CHANGES = 200
 """Number of changes on the page with all changes."""
@@ -33,16 +34,17 @@ class Change(NamedTuple):
     by: str
     lines: list[change_wording.Line]
     version: int | None = None
-    """The version that this change replaced, if it is still kept."""
+    """The version that this change replaced, if it can be restored."""
 
 
-def latest(session: Session, task_id: UUID, limit: int) -> list[Change]:
+def latest(session: Session, task: Task, limit: int) -> list[Change]:
     """Return the last changes of a task, newest first. An edit comes from its version, because that has all values."""
-    entries = queries.audit(session, subject_id=str(task_id), limit=limit, after=None).items
-    found = []
-    for kept in versions.of_task(session, task_id):
+    entries = queries.audit(session, subject_id=str(task.id), limit=limit, after=None).items
+    found, now = [], db.now(session)
+    for kept in versions.of_task(session, task.id):
         lines = [change_wording.line(each) for each in versions.changes(kept)]
-        found.append(Change(kept.replaced_at, kept.replaced_by, lines, kept.version))
+        version = None if restoring.would_run_at_once(task, kept, now) else kept.version
+        found.append(Change(kept.replaced_at, kept.replaced_by, lines, version))
     edited_at = {change.at for change in found}
     actor = actors.current(session)
     shows_values = actor is None or not actor.is_restricted  # the task may have belonged to another team
@@ -59,7 +61,7 @@ def show_changes(task_id: UUID) -> flask.Response:
     """Show who changed a task, when and how."""
     with auth.transaction() as session:
         task = queries.find_task(session, task_id)
-        changes = latest(session, task_id, MAX_CHANGES)
+        changes = latest(session, task, MAX_CHANGES)
     return page("changes", task=task, changes=changes, versions=versions)
 
 
@@ -71,10 +73,15 @@ def restore_task(task_id: UUID) -> flask.Response:
         raise errors.Malformed("The version must be a number.")
     address = flask.url_for("ui.show_task", task_id=task_id)
     try:
-        with auth.transaction() as session:
-            saved = restoring.restore(session, db.now(session), task_id, version)
+        return _restore_once(task_id, version, address)
     except (errors.Invalid, errors.Conflict) as exc:
         return redirect(f"Nothing was restored. {_reasons(exc)}", address, "lasting")
+
+
+@once.view
+def _restore_once(task_id: UUID, version: int | None, address: str) -> flask.Response:
+    with auth.transaction() as session:
+        saved = restoring.restore(session, db.now(session), task_id, version)
     for warning in saved.warnings:
         flask.flash(warning[:300], "lasting")
     return redirect(_message(saved.task, version), address)
@@ -93,7 +100,7 @@ def deleted_tasks() -> flask.Response:
 def restore_tasks() -> flask.Response:
     """Bring back the selected tasks, predecessors first."""
     with auth.transaction() as session:
-        task_ids = chains.followers_first(session, task_list.selected())
+        task_ids = chains.followers_first(session, selection.task_ids())
     return task_actions.change_each(task_ids[::-1], "restored", _restore)
 
 

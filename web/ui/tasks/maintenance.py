@@ -13,7 +13,7 @@ from app.tasks import bulk
 from punctual.text import blanks
 from web.schemas import bulk as bulk_schemas
 from web.shards import bulk as shard_bulk
-from web.ui import filters, form_values, rendering
+from web.ui import filters, form_values, previews, refusals, rendering
 from web.ui.rendering import blp, page, redirect, redirect_back
 from web.ui.tasks import task_actions
 
@@ -65,21 +65,19 @@ def pause_all() -> flask.Response:
     """Start a maintenance, or change the one with this note. Active tasks join it, unless the form keeps them."""
     form_values.check_action_filters(flask.request.args, ("maintenance",))
     progress, overview = Progress.of_request(), flask.url_for("ui.overview")
-    try:
-        note, until, since = _note(), task_actions.pause_end(), task_actions.resume_from() or "now"
-        change = partial(bulk.change_maintenance, note=note, until=until, since=since)
-        was_changed = False
-        if flask.request.form.get("verb") != "paused":  # otherwise an earlier request has finished this step
-            if not progress.repeat(change):
-                return _show_unfinished(progress, "changed", change, overview)
-            was_changed, progress.tasks = progress.tasks > 0, 0
-        pause = partial(bulk.pause, filters={"state": TaskState.ACTIVE}, note=note, until=until, since=since)
-        if flask.request.form.get("active") != "keep" and not progress.repeat(pause):
-            return _show_unfinished(progress, "paused", pause, overview)
-    except errors.Invalid as exc:
-        if "done" in flask.request.form:  # the form's page lies further back
-            raise
-        return rendering.back_to_dialog(exc)
+    refusals.use_labels(note="Reason", until="End")
+    note, until, since = _note(), task_actions.pause_end(), task_actions.resume_from() or "now"
+    change = partial(bulk.change_maintenance, note=note, until=until, since=since)
+    was_changed = False
+    if flask.request.form.get("verb") != "paused":  # otherwise an earlier request has finished this step
+        if not progress.repeat(change):
+            return _show_unfinished(progress, "changed", change, overview)
+        was_changed, progress.tasks = progress.tasks > 0, 0
+    # the form of a new maintenance counts no tasks: it promises that none stays active
+    active = {"state": TaskState.ACTIVE, "as_of": previews.as_of() if "active" in flask.request.form else None}
+    pause = partial(bulk.pause, filters=active, note=note, until=until, since=since)
+    if flask.request.form.get("active") != "keep" and not progress.repeat(pause):
+        return _show_unfinished(progress, "paused", pause, overview)
     if progress.tasks:
         return redirect(f"{filters.count(progress.tasks, 'task')} paused.", overview)
     return redirect("Maintenance changed." if was_changed else "Nothing was changed.", overview)
@@ -93,7 +91,7 @@ def resume_all() -> flask.Response:
     name = "maintenance" if "maintenance" in args else "note"
     note = schemas.load(bulk_schemas.ResumeManySchema(), {"note": args.get(name, "")})["note"]
     progress, tasks_page = Progress.of_request(), flask.url_for("ui.all_tasks")
-    resume = partial(bulk.resume, filters={name: note}, since=task_actions.resume_from())
+    resume = partial(bulk.resume, filters={name: note, "as_of": previews.as_of()}, since=task_actions.resume_from())
     if not progress.repeat(resume):
         return _show_unfinished(progress, "resumed", resume, tasks_page)
     task_actions.flash_warnings(progress.warnings)

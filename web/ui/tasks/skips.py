@@ -16,7 +16,7 @@ from app.models import Task
 from app.schedules import policies
 from app.tasks import skips
 from web.access import auth
-from web.ui import filters, rendering
+from web.ui import filters, once, rendering
 from web.ui.rendering import blp, redirect_back
 
 UPCOMING = 3
@@ -39,6 +39,7 @@ def skips_next(task: Task) -> bool:
 
 
 @blp.post("/tasks/<uuid:task_id>/skip")
+@once.view
 def skip_slot(task_id: UUID) -> flask.Response:
     """Skip the slot that the page showed, so that a late click cannot skip the one after it."""
     slot = _slot()
@@ -50,6 +51,7 @@ def skip_slot(task_id: UUID) -> flask.Response:
 
 
 @blp.post("/tasks/<uuid:task_id>/unskip")
+@once.view
 def unskip_slot(task_id: UUID) -> flask.Response:
     slot = _slot()
     with auth.transaction() as session:

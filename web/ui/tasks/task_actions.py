@@ -16,9 +16,9 @@ from app.tasks import chains, extra_runs, lifecycle
 from app.tasks.checks import argument_warnings, consequences
 from web.access import auth
 from web.shards import routes
-from web.ui import filters, form_values, once, rendering
+from web.ui import filters, form_values, once, refusals, rendering
 from web.ui.rendering import blp, page, redirect_back, safe_address
-from web.ui.tasks import pauses, task_list
+from web.ui.tasks import pauses, selection
 
 MAX_WARNINGS = 3
 
@@ -109,6 +109,7 @@ UNCHANGED = {"paused": "Already paused, and left unchanged", "resumed": "Not pau
 @blp.post("/tasks/selection")
 def change_selected_tasks() -> flask.Response:
     """Apply an action to each selected task."""
+    refusals.use_labels(note="Reason for the pause", until="Until")
     name = flask.request.values.get("action", "")
     if name == "resume":
         return _resume_selected()
@@ -116,7 +117,7 @@ def change_selected_tasks() -> flask.Response:
         raise errors.Malformed("Choose an action for the selected tasks.")
     role, verb, action = ACTIONS[name]
     auth.require_role(role)
-    task_ids = task_list.selected()
+    task_ids = selection.task_ids()
     if name == "delete":
         with auth.transaction() as session:
             task_ids = chains.followers_first(session, task_ids)
@@ -125,7 +126,7 @@ def change_selected_tasks() -> flask.Response:
 
 def _resume_selected() -> flask.Response:
     """Resume the selected tasks, or first ask which of their pauses should end."""
-    task_ids = task_list.selected()
+    task_ids = selection.task_ids()
     if "confirmed" in flask.request.form:
         versions = pauses.parse_versions(flask.request.form.getlist("pause"))
         return change_each(list(versions), "resumed", partial(_resume, versions))

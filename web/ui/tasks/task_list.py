@@ -1,16 +1,14 @@
-"""The list of tasks, and the selection of tasks in it."""
+"""The list of tasks."""
 
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 from uuid import UUID
 
 import flask
 from sqlalchemy.orm import Session
-from werkzeug.datastructures import MultiDict
 
 from app import clock, db, errors, queries
 from app.enums import Health
@@ -71,8 +69,8 @@ def all_tasks() -> flask.Response:
     search = query.get("search") or query.get("q", "")
     if address := _address_of_id(search):
         return flask.make_response(flask.redirect(address))
-    chosen, filters_, problems = _read_filters(query)
-    task_page, filters_ = lists.read(_find, {"chosen": chosen, "filters_": filters_}, lists.TASKS)
+    chosen, filters_, problems = read_filters(query)
+    task_page, filters_ = lists.read(find, {"chosen": chosen, "filters_": filters_}, lists.TASKS)
     if not task_page.items and (address := _address_of_short_id(search.strip())):
         return flask.make_response(flask.redirect(address))
     ids = [task.id for task in task_page.items]
@@ -160,9 +158,11 @@ def _address_of_short_id(text: str) -> str | None:
     return flask.url_for("ui.show_run", run_id=matches[0].id)
 
 
-def _read_filters(query: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
+def read_filters(query: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
     """Return the options of the list, the filters that also apply to the counts, and the errors of invalid ones."""
-    chosen, problems = form_values.filters(FilterSchema(), query)
+    # the task form shows a label as `team: billing`
+    labels = [":".join(map(str.strip, label.split(":", 1))) for label in query.get("label", ())]
+    chosen, problems = form_values.filters(FilterSchema(), {**query, "label": labels} if labels else query)
     chosen.pop("with_last_runs", None)  # the page always shows them
     filters_ = {name: chosen.pop(name) for name in TASK_FILTERS if name in chosen}
     chosen.setdefault("order", "name" if chosen.keys() & {"health", "state"} else PROBLEMS_FIRST)
@@ -173,7 +173,7 @@ def _read_filters(query: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, A
     return chosen | {"limit": LIMIT, "hide_finished": hide_finished}, filters_, problems
 
 
-def _find(session: Session, chosen: dict[str, Any], filters_: dict[str, Any]) -> tuple[Page[Task], dict[str, Any]]:
+def find(session: Session, chosen: dict[str, Any], filters_: dict[str, Any]) -> tuple[Page[Task], dict[str, Any]]:
     """Return a page of the list, and quicker filters that select the same tasks."""
     if filters_:
         ids = queries.search(session, MAX_FOUND, **filters_)
@@ -186,23 +186,3 @@ def _find(session: Session, chosen: dict[str, Any], filters_: dict[str, Any]) ->
     options = {"order": "name", "limit": chosen["limit"] - len(first), "hidden": [task.id for task in problems]}
     others = queries.tasks(session, **chosen | options, **filters_)
     return Page(items=[*first, *others.items], next=others.next), filters_
-
-
-def selected() -> list[UUID]:
-    """Return the ticked tasks, those of a cause, or all that match the filters of the list."""
-    form, args = flask.request.form, flask.request.args
-    form_values.check_action_filters(args, ("action", "cause", "state"))
-    if "matching" in form:
-        address = urlsplit(form["matching"])
-        if address.path != flask.url_for("ui.all_tasks"):
-            raise errors.Malformed("The selection is not a list of tasks. Select the tasks again.")
-        args = MultiDict(parse_qsl(address.query, keep_blank_values=True))
-        form_values.check_action_filters(args, {"first", *FilterSchema().fields})
-    elif "cause" not in args:
-        return form_values.selected_ids(form.getlist("task"))
-    chosen, filters_, problems = _read_filters(rendering.query_parameters(args))
-    options = {"chosen": chosen | {"limit": MAX_FOUND, "after": None}, "filters_": filters_}
-    found, _ = lists.read(_find, options, lists.TASKS, fresh=True)
-    if problems or found.next:  # an ignored filter would select other tasks
-        raise errors.Malformed(" ".join(problems) or f"Select at most {MAX_FOUND:,} tasks. {lists.TASKS}")
-    return [task.id for task in found.items]

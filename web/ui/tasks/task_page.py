@@ -1,7 +1,6 @@
 """The page of a task with its history, and actions on one task."""
 
 from collections.abc import Sequence
-from functools import partial
 from itertools import groupby
 from typing import Any
 from uuid import UUID
@@ -10,7 +9,7 @@ import flask
 from markupsafe import Markup
 from sqlalchemy.orm import Session
 
-from app import db, errors, queries, redaction, schemas
+from app import db, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
 from app.enums import WITHOUT_TASK, IncidentKind, Role, RunState, TaskState
 from app.models import Run, Task
@@ -21,10 +20,11 @@ from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks import skips as task_skips
 from app.tasks.checks import near_misses
+from app.tasks.history import restoring
 from app.tasks.system import diagnosis
 from punctual import schedule_types
 from web.access import auth
-from web.ui import charts, filters, form_values, once, rendering
+from web.ui import charts, filters, form_values, once, refusals, rendering
 from web.ui.fields import run_dialog
 from web.ui.incidents import failed_runs
 from web.ui.rendering import blp, page, redirect, redirect_back
@@ -65,6 +65,8 @@ def show_task(task_id: UUID) -> flask.Response:
         ]
         failed = failed_runs(session, selections)
         runs = queries.runs(session, task_id=task_id, limit=RUNS, after=None).items
+        times = queries.durations(session, runs)
+        can_restore = task.state == TaskState.DELETED and not restoring.is_revoked(task)
         unsaved = _unsaved_repair(session, task, runs)
         history = queries.history(session, task_id, HISTORY)
         outages = [each for each in diagnosis.find_outages(session, now) if each.stops(task)]
@@ -74,7 +76,7 @@ def show_task(task_id: UUID) -> flask.Response:
         coming = skips.coming(session, task, now, earlier)
         has_pipeline, following = pipeline.summary(session, task)
         source = source_health.of_task(session, now, task)
-        last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
+        last_changes = changes.latest(session, task, CHANGES) if may_audit else []
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs}
         if schedule_types.of(task.schedule).is_on_demand:  # every run opens its dialog, and screens get shared
             arguments = redaction.mask_fields(arguments)
@@ -87,6 +89,7 @@ def show_task(task_id: UUID) -> flask.Response:
         task=task,
         detail=detail,
         runs=runs,
+        durations=times,
         failed=failed,
         outages=outages,
         condition=wording.status(task, detail.health, last_runs, outages) if detail and detail.health else task.state,
@@ -101,6 +104,7 @@ def show_task(task_id: UUID) -> flask.Response:
         coming=[(each, filters.exact(each.slot, zone)) for each in coming],
         next_run=next((each.slot for each in coming if not each.skipped_by), None),
         can_skip=task_skips.can_skip(task, earlier),
+        can_restore=can_restore,
         unsaved=unsaved,
         has_pipeline=has_pipeline,
         following=following,
@@ -112,15 +116,14 @@ def show_task(task_id: UUID) -> flask.Response:
 
 
 @blp.post("/tasks/<uuid:task_id>/pause")
+@once.view
 def pause_task(task_id: UUID) -> flask.Response:
     """Pause a task with an optional note and end."""
-    try:
-        with auth.transaction() as session:
-            was_paused = queries.task(session, task_id).has_pause
-            has_changed = task_actions.pause(session, db.now(session), task_id, leaves_maintenance=True)
-            task = queries.task(session, task_id)
-    except errors.Invalid as exc:
-        return rendering.back_to_dialog(exc)
+    refusals.use_labels(note="Reason", until="Until")
+    with auth.transaction() as session:
+        was_paused = queries.task(session, task_id).has_pause
+        has_changed = task_actions.pause(session, db.now(session), task_id, leaves_maintenance=True)
+        task = queries.task(session, task_id)
     if not has_changed:  # without Undo, which would end somebody else's pause
         return redirect_back(f"{task.name} is already paused, and keeps its note.", _address(task_id))
     if was_paused:
@@ -134,6 +137,7 @@ def pause_task(task_id: UUID) -> flask.Response:
 
 
 @blp.post("/tasks/<uuid:task_id>/resume")
+@once.view
 def resume_task(task_id: UUID) -> flask.Response:
     """Resume a task. The form decides whether missed slots are skipped or caught up."""
     since = task_actions.resume_from()
@@ -147,20 +151,19 @@ def resume_task(task_id: UUID) -> flask.Response:
 
 
 @blp.post("/tasks/<uuid:task_id>/run")
+@once.view
 def run_task(task_id: UUID) -> flask.Response:
     """Run a task now, with its own or with other arguments, and show the run."""
-    try:
-        with auth.transaction() as session:
-            fields = run_dialog.read(session, task_id)
-            start = partial(extra_runs.run, session, db.now(session), task_id, fields["args"], fields["kwargs"])
-            run_id = once.act(lambda: str(start(shown=lifecycle.lock(session, task_id)).id))
-    except errors.Invalid as exc:
-        return rendering.back_to_dialog(exc)
-    task_actions.flash_run_warnings(UUID(run_id))
+    with auth.transaction() as session:
+        fields = run_dialog.read(session, task_id)
+        now, task = db.now(session), lifecycle.lock(session, task_id)
+        run_id = extra_runs.run(session, now, task_id, fields["args"], fields["kwargs"], shown=task).id
+    task_actions.flash_run_warnings(run_id)
     return redirect("Run started.", flask.url_for("ui.show_run", run_id=run_id))
 
 
 @blp.post("/tasks/<uuid:task_id>/delete")
+@once.view
 def delete_task(task_id: UUID) -> flask.Response:
     """Delete a task but keep its runs."""
     with auth.transaction() as session:
@@ -173,16 +176,22 @@ def delete_task(task_id: UUID) -> flask.Response:
 @blp.post("/tasks/<uuid:task_id>/backfill")
 def backfill_task(task_id: UUID) -> flask.Response:
     """Run a task for past slots that have no run. The first request only counts them and asks for confirmation."""
+    refusals.use_labels(since="From", until="To")
     form = flask.request.form
     zone = form.get("zone") or "UTC"
     texts = {name: form_values.parse_local_time(form.get(name, ""), zone, name) for name in ("since", "until")}
     fields = schemas.load(schemas.BackfillSchema(), texts)
     with auth.bulk_transaction() as session:
-        task = queries.task(session, task_id)
-        slots = upcoming.slots_without_runs(session, db.now(session), task, **fields)
-        if form.get("confirmed") != str(len(slots)):
-            return page("backfill", task=task, slots=slots, since=form["since"], until=form["until"], zone=zone)
-        extra_runs.backfill(session, db.now(session), task_id, slots)
+        task, now = queries.task(session, task_id), db.now(session)
+        slots = upcoming.slots_without_runs(session, now, task, **fields)
+        # the preview fixes the end of the period, so other times can come only from a changed task or calendar
+        is_same_task = form.get("version", task.version, int) == task.version
+        if not is_same_task or len(slots) > form.get("confirmed", -1, int):
+            period = fields | {"until": max(fields["since"], min(fields["until"], now))}
+            return page("backfill", task=task, slots=slots, period=period)
+        extra_runs.backfill(session, now, task_id, slots)
+    if not slots:
+        return redirect_back("No run was started, because each of these times now has a run.", _address(task_id))
     return redirect_back(f"{filters.count(len(slots), 'run')} will start within seconds.", _address(task_id))
 
 

@@ -6,7 +6,6 @@ from contextlib import ExitStack, suppress
 
 import click
 
-from punctual._http import PAGE
 from punctual.cli import output, param_types
 from punctual.cli.console import Console, Function
 from punctual.cli.terminal import task_views
@@ -65,9 +64,11 @@ def apply_action(console: Console, action: str, task: str | None, options: Json,
     if task:
         _apply_to_one(console, action, task, extra)
         return
-    if not is_confirmed:
-        _confirm(console, action, filters)
-    total = _apply_to_all(console, action, filters | extra)
+    preview = {} if is_confirmed else _confirm(console, action, filters)
+    total = _apply_to_all(console, action, filters | extra | preview)
+    if preview and (left := console.api.post(f"/tasks/bulk/{action}", filters | {"dry_run": True})["total"]):
+        tasks = wording.count(left, "task")
+        console.say(f"note: {tasks} changed or appeared after the question. Repeat the command to {action} the rest.")
     if console.as_json:
         console.json({"tasks": total})
     else:
@@ -126,16 +127,16 @@ def _dry_result_of_one(task: Task, action: str, body: Json) -> Json:
     return {"tasks": len(items), "more": False, "total": len(items), "items": items}
 
 
-def _confirm(console: Console, action: str, filters: Json) -> None:
-    """Ask whether to go on. Before resuming, show the notes, because some pauses may be somebody else's."""
-    tasks = list(console.api.items("/tasks", {"state": REQUIRED_STATES.get(action)} | filters, limit=PAGE))
-    if action == "resume":
-        for note, count in Counter(task["note"] for task in tasks if task["note"]).items():
+def _confirm(console: Console, action: str, filters: Json) -> Json:
+    """Ask whether to go on. Return the field that keeps the action to the tasks that were counted."""
+    preview = console.api.post(f"/tasks/bulk/{action}", filters | {"dry_run": True})
+    if action == "resume":  # some pauses may be somebody else's
+        for note, count in Counter(task["note"] for task in preview["items"] if task["note"]).items():
             console.say(f"{count} paused with the note: {note}")
-    number = f"{PAGE} or more" if len(tasks) == PAGE else str(len(tasks))
     values = {name: value if isinstance(value, tuple) else (value,) for name, value in filters.items()}
     matching = ", ".join(f"{name}={value}" for name in values for value in values[name])
-    click.confirm(f"{action} every task with {matching} ({number} now)?", abort=True, err=True)
+    click.confirm(f"{action} every task with {matching} ({preview['total']:,} now)?", abort=True, err=True)
+    return {"as_of": preview["as_of"]}
 
 
 def _apply_to_all(console: Console, action: str, body: Json) -> int:

@@ -9,7 +9,7 @@ import click
 
 from punctual import schedule_types
 from punctual.cli import output, param_types
-from punctual.cli.commands import forecast, runs
+from punctual.cli.commands import forecast, run_actions, runs
 from punctual.cli.commands.tasks import (
     command_options,
     filters,
@@ -44,6 +44,8 @@ COLUMNS: dict[str, output.Column] = {
     "target": "target",
     "schedule": lambda task: output.schedule(task["schedule"]),
     "next run": _next_run,
+    "running for": task_views.running_for,
+    "health": lambda task: task_views.status(task).value,
 }
 
 DRY_RUN_HELP = "Show the effect on the forecast without saving the task."
@@ -290,7 +292,7 @@ def run(console: Console, /, task: str, wait: float | None, *, follow: bool, **o
     if options["call"]:
         options = command_options.merged(options, console.api.get_task(task))
     run_ = console.api.run_task(task, options["args"], options["kwargs"])
-    runs.print_effects(console, run_)
+    run_actions.print_effects(console, run_)
     _warn_of_missing_cause(console, run_["task_id"])
     if wait is None and not follow:
         console.one(run_, partial(run_views.queued, "Started run"))
