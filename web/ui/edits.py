@@ -1,4 +1,4 @@
-"""Tells a user's edits from the changes that others have made since the form was opened.
+"""Separates a user's edits from other changes that were saved since the form was opened.
 
 The form carries a hash of each value that it showed, in its hidden field `shown`.
 """

@@ -1,4 +1,4 @@
-"""Shows why a form or button was refused: on its own page, and in that page's words.
+"""Shows the refusal of a form or button on its own page, with that page's labels.
 
 A view only raises the error. The browser returns to the page, where `forms.js` fills in the form again.
 """
@@ -39,7 +39,7 @@ def reword(sentence: str, names: Labels) -> str:
     """
 
     def label(word: re.Match[str]) -> str:
-        is_name = _API_NAME.search(word[0]) or word.string[: word.start()].endswith(("before ", "after ", "than "))
+        is_name = _API_NAME.search(word[0]) or word.string.endswith(("before ", "after ", "than "), 0, word.start())
         return f"“{names[word[1]]}”" if is_name and word[1] in names else word[0]
 
     return _WORD.sub(label, _ROUTE.sub("", sentence))

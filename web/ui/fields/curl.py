@@ -16,9 +16,6 @@ from web.ui.fields.curl_options import READS_FILE, Option
 from web.ui.fields.shell_words import Refused
 
 DATA_OPTIONS = ("data", "data-ascii", "data-binary", "data-raw", "data-urlencode", "json")
-SETTINGS = ("timeout", "max_attempts", "backoff", "backoff_max")
-"""The fields that only some commands set."""
-
 _COMMAND = re.compile(r"\s*(\$ )?(/usr/bin/)?curl(\.exe)?\s")
 """The start of a command. task-form.js has the same expression."""
 _URL = re.compile(r"(?:([A-Za-z][\w+.-]*)://)?(?:([^/?#]*)@)?([^/?#]*)([^?#]*)(?:\?([^#]*))?(?:#.*)?", re.DOTALL)

@@ -39,7 +39,9 @@ def of_form(session: Session, form: forms.TaskForm, now: datetime, *, names_queu
     lines = wording.settings(draft, contacts.defaults(session), names_queue=names_queue)
     for path, sentence in flat(problems):
         if key := LINES_BY_FIELD.get(path[0], "more"):
-            lines[key] = lines[key]._replace(text=f"{form.label_of_error(path)}: {form.reword(sentence)}", is_warning=True)
+            lines[key] = lines[key]._replace(
+                text=f"{form.label_of_error(path)}: {form.reword(sentence)}", is_warning=True
+            )
     return lines
 
 

@@ -1,4 +1,4 @@
-"""The changes that saving the form of a stored task makes: only what the user has edited."""
+"""Finds the fields and parts of a stored task that the user has edited in its form."""
 
 import re
 from collections.abc import Mapping
@@ -46,7 +46,8 @@ def changes(form: TaskForm, typed: Fields, loaded: Fields) -> dict[str, Any]:
     if "what" in names:
         names.remove("what")
         names += [name for name in CALL if not is_equal(typed[name], current[name])]
-    changed = {name: loaded.get(name) for name in names}  # an emptied timeout is None, which means its default
+    # an emptied timeout is None, which means its default
+    changed: dict[str, Any] = {name: loaded.get(name) for name in names}
     for name in names:
         if isinstance(typed.get(name), dict) and isinstance(current[name], dict):
             changed[name] = _edited_parts(task, name, typed, current, loaded[name])
