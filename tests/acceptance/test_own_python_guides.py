@@ -92,7 +92,7 @@ def test_the_guides_work_in_a_project_with_a_package_app_and_an_old_sqlalchemy(r
 def assert_an_editor_cannot_reach_the_data_folder(reader):
     access = dotenv_values(reader.folder / ".data/client.env")
     with punctual.Client(access["PUNCTUAL_URL"], access["PUNCTUAL_KEY"]) as admin:
-        key = admin.post("/keys", {"name": "site", "role": "editor"})["key"]
+        key = admin.post("/keys", {"name": "site", "role": "editor"}, is_repeatable=False)["key"]
     with (reader.folder / "app/jobs.py").open("a") as jobs:
         jobs.write("\nimport os\nfrom os import system\nfrom shutil import copy\n")
     command = "cp .data/client.env stolen"
