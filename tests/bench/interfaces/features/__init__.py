@@ -19,6 +19,7 @@ GROUPS = {
     "task-pages": Group("tasks:pages"),
     "runs": Group("runs:lists"),
     "output": Group("runs:output"),
+    "projects": Group("projects:functions"),
     "system": Group("system:pages"),
     "calendars": Group("system:calendars"),
     "restricted": Group("system:restricted"),

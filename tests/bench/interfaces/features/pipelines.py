@@ -78,7 +78,7 @@ def polls(bench: Bench) -> None:
     items = [{"name": f"{stem}-{number}", "target": "poll", "schedule": daily()} for number in range(scale.count(100))]
     ids = [task["id"] for task in bench.server.send("POST", "/tasks/bulk", {"items": items})["items"]]
     for feature, state in (("first run", "succeeded"), ("skip", "skipped")):
-        _run_until(bench, feature, ids, ids, state)
+        run_until(bench, feature, ids, ids, state)
     bench.page("page of a task", f"/tasks/{ids[0]}")
     bench.server.repeat("delete", q=stem)
 
@@ -91,13 +91,13 @@ def repairs(bench: Bench) -> None:
     fields = {"schedule": daily(), "timeout": 5, **wait_for(stem)}
     items = [{"name": f"{stem}-{number}", **fields} for number in range(scale.count(100))]
     ids = [task["id"] for task in server.send("POST", "/tasks/bulk", {"items": items})["items"]]
-    _run_until(bench, "time out", ids, ids, "failed")
+    run_until(bench, "time out", ids, ids, "failed")
     bench.measure("idle for 10 s", "server", lambda: time.sleep(10), expect=BATCH, is_whole_server=True)
-    _run_until(bench, "continue after a repair", [first["id"]], ids, "succeeded")
+    run_until(bench, "continue after a repair", [first["id"]], ids, "succeeded")
     server.repeat("delete", q=stem)
 
 
-def _run_until(bench: Bench, feature: str, started: Sequence[str], awaited_ids: Sequence[str], state: str) -> None:
+def run_until(bench: Bench, feature: str, started: Sequence[str], awaited_ids: Sequence[str], state: str) -> None:
     """Measure the manual runs of some tasks, until each of the awaited tasks has a run in this state."""
     query = "SELECT DISTINCT task_id FROM runs WHERE task_id = ANY (CAST(%s AS uuid[])) AND state = %s"
 
