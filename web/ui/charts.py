@@ -101,7 +101,7 @@ def history(runs: Sequence[Any], places: int, link: Callable[[Any], str]) -> Cha
 
     The chart has room for `places` runs, so that the bars of a few runs are not wider than others.
     """
-    durations = [filters.attempt_duration(run) or timedelta(0) for run in runs]
+    durations = [run.duration or timedelta(0) for run in runs]
     longest = max([*durations, timedelta(milliseconds=1)])
     columns = []
     for index, (run, duration) in enumerate(zip(runs, durations, strict=True)):

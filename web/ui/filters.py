@@ -12,13 +12,14 @@ from zoneinfo import ZoneInfo
 import flask_bootstrap
 from markupsafe import Markup
 
-from app import clock, json_values, links, redaction, schemas
+from app import json_values, links, redaction, schemas
 from app.enums import Health, Reason, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, error_pages, nodes
 from app.schedules import policies, timezones
 from app.tasks import manual
 from punctual import schedule_types
+from punctual.execution import tracebacks
 from punctual.text import wording
 
 CSS_CLASSES: dict[str, str] = {
@@ -99,14 +100,6 @@ def lateness(run: Any) -> timedelta | None:
     """Return the time from the slot to the first start, or None if the API reports none."""
     milliseconds = schemas.lateness(run)
     return None if milliseconds is None else timedelta(milliseconds=milliseconds)
-
-
-def attempt_duration(run: Any) -> timedelta | None:
-    """Return the time from the start of the current attempt to its end, or to now if it is still running."""
-    if run.attempt_started_at is None or run.attempt_started_at > (run.finished_at or clock.now()):
-        return None
-    span: timedelta = (run.finished_at or clock.now()) - run.attempt_started_at
-    return span
 
 
 def is_late(run: Any) -> bool:
@@ -206,12 +199,6 @@ def advice(message: str) -> Markup:
     return html
 
 
-def error_location(traceback: str | None) -> str:
-    """Return the last line of a traceback that names a file outside of installed packages."""
-    frames = re.findall(r'^ *(File ".+", line \d+.*)$', traceback or "", re.MULTILINE)
-    return next((frame for frame in reversed(frames) if "site-packages" not in frame), "")
-
-
 def plain(value: Any) -> str:
     """Format a value on one line: text unchanged, None as a dash, everything else as JSON."""
     if value is None:
@@ -222,14 +209,13 @@ def plain(value: Any) -> str:
 FILTERS = {
     "duration": duration,
     "lateness": lateness,
-    "attempt_duration": attempt_duration,
     "is_late": is_late,
     "count": count,
     "following_text": wording.following,
     "percent": percent,
     "advice": advice,
     "error_line": error_line,
-    "error_location": error_location,
+    "error_location": tracebacks.innermost,
     "pretty": pretty,
     "code_spans": code_spans,
     "split_links": links.split,

@@ -25,7 +25,7 @@ from app.tasks.system import diagnosis
 from app.tasks.system.problem import Problem
 from web.access import auth
 from web.incoming import lists
-from web.ui import charts, incidents, overview_rows, rendering
+from web.ui import charts, incidents, overview_rows, previews, rendering
 from web.ui.filters import count
 from web.ui.rendering import blp, page
 from web.ui.system import notifications
@@ -74,6 +74,7 @@ def overview() -> flask.Response:
     zone = rendering.zone()
     *marks, end = _marks(now, period, zone)
     with auth.reading() as session:
+        previews.note_time(session, now)
         tasks = _tasks(session, now)
         rows = _rows(session, system["found"], tasks.pop("problems"))
     steps = {"start": marks[0], "step": period.step, "count": math.ceil((end - marks[0]) / period.step)}

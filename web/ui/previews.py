@@ -17,7 +17,7 @@ from web.ui.rendering import blp
 FIELD = "as_of"
 HEADER = "X-As-Of"
 
-WITH_OWN_TIME: set[str] = set()
+WITH_OWN_TIME = {"ui.overview"}
 """The endpoints that read the time anyway, and call `note_time`."""
 
 

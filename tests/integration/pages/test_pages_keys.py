@@ -99,7 +99,7 @@ def test_the_audit_log_finds_a_user_by_name_or_id(app, browser, client, register
     task = {"name": "of-editor", "target": "debug.echo", "schedule": {"type": "manual"}}
     app.test_client().post("/api/v1/tasks", json=task, headers={"Authorization": f"Bearer {key['key']}"})
     page = browser.get("/audit", query_string={"actor": text.format(**key)}).text
-    assert ("of-editor" in page, "of-administrator" in page, "Clear filters" in page) == (True, False, True)
+    assert ("of-editor" in page, "of-administrator" in page, "Remove the filter User" in page) == (True, False, True)
     assert "No entries match" in browser.get("/audit?actor=nobody").text
 
 

@@ -69,13 +69,21 @@ def test_the_form_notices_a_concurrent_change(browser, client, is_deleted):
     if is_deleted:
         client.delete("/api/v1/limits/crm")
     else:
-        client.put("/api/v1/limits/crm", json={"per_second": 9})
+        client.put("/api/v1/limits/crm", json={"concurrency": 7, "per_second": 9})
     answer = browser.post("/limits", data=form)
-    assert answer.status_code == 409
+    assert answer.status_code == (409 if is_deleted else 412)
     assert ("deleted" if is_deleted else "changed") + " this limit" in answer.text
-    assert stored(client) == ([] if is_deleted else [(None, 9)])
+    assert stored(client) == ([] if is_deleted else [(7, 9)])
     assert browser.post("/limits", data=form_values_of(answer.text)).status_code == 303
-    assert stored(client) == [(6, 0.00001)]
+    assert stored(client) == [(6, 0.00001 if is_deleted else 9)]
+
+
+def test_an_edit_keeps_a_concurrent_change_of_the_other_number(browser, client):
+    client.put("/api/v1/limits/crm", json={"concurrency": 5, "per_second": 2})
+    form = form_values_of(browser.get("/limits?name=crm").text) | {"concurrency": "6", "per_second": "2"}
+    client.put("/api/v1/limits/crm", json={"concurrency": 5, "per_second": 9})
+    assert browser.post("/limits", data=form).status_code == 303
+    assert stored(client) == [(6, 9)]
 
 
 def test_deleting_a_limit_names_its_tasks_and_keys(browser, client, register, viewer):

@@ -19,7 +19,14 @@ from web.ui.rendering import blp, page, redirect
 LIMIT = 50
 
 KEY_LABELS = {"labels": "Labels", "queues": "Queues", "expires_at": "Expires"}
-AUDIT_LABELS = {"actor": "User", "subject": "Type", "subject_id": "ID", "since": "From", "until": "To"}
+AUDIT_LABELS = {
+    "actor": "User",
+    "action": "Action",
+    "subject": "Type",
+    "subject_id": "ID",
+    "since": "From",
+    "until": "To",
+}
 
 
 @blp.get("/keys")
@@ -112,6 +119,7 @@ def audit() -> flask.Response:
         entries=entries,
         query=query,
         problems=problems,
+        labels=AUDIT_LABELS,
         actions=list(Action),
         subjects=list(Subject),
         times=form_values.period(filters, zone),

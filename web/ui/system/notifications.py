@@ -12,7 +12,7 @@ from app.monitoring import nodes
 from app.notifications import contacts, deliveries, task_webhooks
 from web.access import auth
 from web.schemas.notifications import NotificationTestSchema
-from web.ui import form_values
+from web.ui import form_values, once
 from web.ui.filters import count
 from web.ui.rendering import blp, page, redirect
 
@@ -28,6 +28,7 @@ def notifications() -> flask.Response:
 
 
 @blp.post("/notifications/test")
+@once.view
 def send_test() -> flask.Response:
     """Send a test to a channel, to the contacts of a task, or to the default contacts."""
     schema = NotificationTestSchema()
