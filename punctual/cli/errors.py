@@ -31,6 +31,8 @@ def clean_json(text: str) -> str:
 
 def clean(text: str) -> str:
     """Return the text on one line, without control characters that a terminal would interpret."""
+    if text.isprintable():  # a log may have 10 MB
+        return text
     hidden = {"Cc", "Cf", "Cs", "Zl", "Zp"}
     return "".join(
         ch.encode("unicode_escape").decode() if unicodedata.category(ch) in hidden else ch

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 
 from punctual import context, exceptions
 from punctual.execution import endings, excerpts, results, tracebacks
-from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, checking, clear, finding, logs
+from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, clear, finding, logs
 from punctual.execution.own_python.stopping import Stop
 from punctual.types import Json
 
@@ -44,6 +44,8 @@ def main(folder_name: str) -> None:
     sys.path.insert(0, os.getcwd())  # noqa: PTH109 - the path holds texts
     _prefer_own_programs(request["worker_bin"])
     if "checks" in request:
+        from punctual.execution.own_python import checking  # noqa: PLC0415 - its imports would delay each run
+
         checking.report(request, folder)
     sys.argv[:] = [request["function"]]
     capture, stop, pid = logs.Capture(), Stop(), os.getpid()
