@@ -26,9 +26,8 @@ MAX_WORDS = 30
 """Further words of a query are ignored."""
 
 _FENCE_OR_HEADING = re.compile(r"^```.*?^```$|^#+ (?P<heading>[^\n]+)$", re.MULTILINE | re.DOTALL)
-_MARKUP = re.compile(
-    r"^```mermaid.*?^```$|```\w*|<!--.*?-->|\]\([^)]*\)|\*\*|\|[-:|]{3,}|[`\[|]", re.MULTILINE | re.DOTALL
-)
+_LINK = re.compile(r"!?\[([^\]]*)\]\([^)]*\)")
+_MARKUP = re.compile(r"^```mermaid.*?^```$|```\w*|<!--.*?-->|^\|[-:| ]+$|\*\*|[`|]", re.MULTILINE | re.DOTALL)
 _MATCH = re.compile("\x02(.*?)\x03")
 _LOCK = threading.Lock()
 
@@ -56,7 +55,7 @@ def find(query: str, limit: int) -> list[Hit]:
 
 
 def _highlight(excerpt: str) -> Markup:
-    return Markup(_MATCH.sub(r"<b>\1</b>", escape(excerpt)))  # noqa: S704 - escaped
+    return Markup(_MATCH.sub(r"<b>\1</b>", str(escape(excerpt))))  # noqa: S704 - escaped
 
 
 @cache
@@ -85,7 +84,7 @@ def _sections(file: str, source: str) -> Iterator[tuple[str, str, str, str, str]
 
 
 def _plain(source: str) -> str:
-    return " ".join(_MARKUP.sub("", source).split())
+    return " ".join(_MARKUP.sub("", _LINK.sub(r"\1", source)).split())
 
 
 _CREATE = """
