@@ -95,7 +95,7 @@ INCIDENT_KIND = {
 ROLE = {
     "viewer": "Reads tasks and runs, with the secrets in their arguments masked.",
     "operator": "Also runs, pauses, resumes, backfills, cancels and retries, but only with the stored arguments.",
-    "editor": "Also creates, changes and deletes tasks, and so can execute code on your workers. Edits calendars"
+    "editor": "Also creates, changes and deletes tasks, and so can call every target of your workers. Edits calendars"
     " unless the key is restricted.",
     "admin": "Also manages keys and limits, and reads the audit log.",
 }

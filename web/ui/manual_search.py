@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from markdown.extensions import toc
+from markdown.extensions.toc import slugify, unique
 from markupsafe import Markup, escape
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -51,7 +51,7 @@ def find(query: str, limit: int) -> list[Hit]:
     any_word = " OR ".join(f'"{word}"' for word in words)
     with _LOCK:
         rows = _index().execute(_SEARCH, {"words": any_word, "limit": limit}).fetchall()
-    return [Hit(*row[:-1], excerpt=_highlight(row[-1])) for row in rows]
+    return [Hit(file, anchor, title, heading, _highlight(text)) for file, anchor, title, heading, text in rows]
 
 
 def _highlight(excerpt: str) -> Markup:
@@ -79,7 +79,7 @@ def _sections(file: str, source: str) -> Iterator[tuple[str, str, str, str, str]
     anchors: set[str] = set()
     for match, end in zip(headings, ends, strict=True):
         heading = _plain(match["heading"])
-        anchor = toc.unique(toc.slugify(heading, "-"), anchors)
+        anchor = unique(slugify(heading, "-"), anchors)
         yield file, anchor, _plain(headings[0]["heading"]), heading, _plain(source[match.end() : end])
 
 
