@@ -39,7 +39,7 @@ def all_limits() -> flask.Response:
 
 @blp.post("/limits")
 def put_limit() -> flask.Response:
-    """Create a limit, or change the one that the form has `shown`. If that fails, show the form again."""
+    """Create a limit, or change it if the form has the field `shown`. If that fails, show the form again."""
     form = flask.request.form.to_dict()
     try:
         name = once.act(partial(_save, form))
