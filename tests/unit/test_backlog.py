@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import re
 from itertools import groupby
 
 import pytest
@@ -98,3 +99,13 @@ def test_no_part_of_a_secret_is_left_at_either_side_of_a_gap(cut, repetitions):
     stream.add(b"")
     text = stream.excerpt.finish()[0].replace("start", "")
     assert [SECRET[at : at + 5] for at in range(len(SECRET) - 4) if SECRET[at : at + 5] in text] == []
+
+
+@pytest.mark.usefixtures("_secret")
+def test_the_excerpt_of_a_long_text_has_its_masked_start_and_end():
+    text, excerpt = "".join(f"{number} {SECRET} of a long line\n" for number in range(50_000)), Excerpt()
+    for start in range(0, len(text), 4096):
+        excerpt.add(text[start : start + 4096])
+    first, _, last = re.split(r"\n… (\d+) bytes left out …\n", excerpt.finish()[0])
+    masked = text.replace(SECRET, "***")
+    assert (first, last) == (masked[: 8 * 1024], masked[-8 * 1024 :])

@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol
 
 from punctual.execution.output import MAX_WHOLE
 
-WHOLE = MAX_WHOLE * 3 // 2
+WHOLE = MAX_WHOLE * 5 // 4
 """Bytes at the start of which none is dropped. That is more than is stored, because colours and marks are removed."""
 
 MAX_READY = 256

@@ -125,4 +125,5 @@ def test_warnings_of_the_server_are_shown(punctual, shell):
     task = json.dumps({"name": "a", "target": "shell.run", "kwargs": kwargs, "schedule": {"type": "now"}})
     warning = punctual("tasks", "create", "--file", "-", stdin=task).stderr
     assert "{{ scheduled_for }}" in warning
-    assert warning.replace("warning: ", "warning: a: ") in punctual("import", "-", stdin=task).stderr
+    other = task.replace('"name": "a"', '"name": "b"')
+    assert warning.replace("warning: ", "warning: b: ") in punctual("import", "-", stdin=other).stderr

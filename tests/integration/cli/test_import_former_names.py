@@ -197,7 +197,7 @@ def test_the_table_of_changes_masks_names_and_commands(former, punctual, tmp_pat
     (tmp_path / "jobs.cron").write_text(line(THIRD))
     options = ("--from=crontab", "--timezone=UTC", "--owner=db", "--prune")
     table = punctual("import", str(tmp_path / "jobs.cron"), *options).stdout
-    assert re.search(r"^update\s+mysql -p\*\*\* \(0 1 .*kwargs.*mysql -p\*\*\*", table, re.MULTILINE)
+    assert re.search(r"^update\s+mysql -p\*\*\* \(0 1 .*kwargs\.", table, re.MULTILINE)
     assert re.search(r"^delete\s+mysqldump -p\*\*\* \(0 1 ", table, re.MULTILINE)
     assert not re.search(f"{FIRST}|{SECOND}|{THIRD}", table)
 

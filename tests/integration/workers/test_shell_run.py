@@ -22,6 +22,7 @@ from billiard.exceptions import SoftTimeLimitExceeded
 from support.stores import ROOT, poll
 
 import punctual
+from app.arguments import variables
 from app.messages import RunReference
 from workers import programs
 from workers.attempt import outcomes, output
@@ -223,7 +224,7 @@ def test_a_program_gets_only_few_variables_of_the_workers_environment(monkeypatc
     names = {line.partition("=")[0] for line in output.splitlines()}
     run = {"PUNCTUAL_TASK", "PUNCTUAL_RUN", "PUNCTUAL_SCHEDULED_FOR", "PUNCTUAL_ATTEMPT", "RUN_ID"}
     run |= {"PUNCTUAL_PLANNED_FOR"}
-    assert names <= {*shell.INHERITED_VARIABLES, *run, "MINE", "PYTHONUNBUFFERED"}
+    assert names <= {*variables.INHERITED, *run, "MINE", "PYTHONUNBUFFERED"}
     assert {"PATH", *run, "MINE"} <= names
     assert "secret" not in output
     assert "LANG=C.UTF-8\n" in output
