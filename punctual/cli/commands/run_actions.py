@@ -5,6 +5,7 @@ from typing import Any, get_args
 
 import click
 
+from punctual._http import is_id
 from punctual.cli import output, param_types
 from punctual.cli.console import Command, Console, Function, pass_console
 from punctual.cli.errors import CliError
@@ -104,7 +105,8 @@ def _select(console: Console, options: Json) -> tuple[str | None, Json]:
         filters["task_id"] = console.api.task_id(filters.pop("task"))
     if filters:
         return None, filters
-    kind, found_id = console.api.run_or_task(options["run_or_task"])
+    key = options["run_or_task"]
+    kind, found_id = ("run", key) if is_id(key) else console.api.run_or_task(key)  # a task's whole ID needs --task
     return (found_id, {}) if kind == "run" else (None, {"task_id": found_id})
 
 

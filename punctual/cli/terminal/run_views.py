@@ -16,10 +16,10 @@ MAX_RESULT = 300
 
 
 def _duration(run: Run) -> str | None:
-    """Return the time of a run's attempts, without the waits between them."""
-    seconds = [_seconds(each) for each in run.get("attempts", ()) if each["started_at"]]
-    if run.get("duration_ms") is not None:  # a list has no attempts
-        seconds = [run["duration_ms"] / 1000]
+    """Return the time of an attempt, or of a run's attempts without the waits between them."""
+    if "duration_ms" in run:  # a list has no attempts
+        return None if run["duration_ms"] is None else times.duration(run["duration_ms"] / 1000)
+    seconds = [_seconds(each) for each in run.get("attempts") or [run] if each["started_at"]]
     return times.duration(sum(seconds)) if seconds else None
 
 
@@ -53,7 +53,7 @@ ATTEMPT_COLUMNS = {
     "#": Column("attempt"),
     "outcome": Column("outcome", "keep"),
     "started": Column(lambda attempt: times.clock(attempt["started_at"]), "keep"),
-    "took": Column(lambda attempt: _duration({"attempts": [attempt]}), "keep"),
+    "took": Column(_duration, "keep"),
     "worker": Column("worker", is_optional=True),
     "error": Column(_reason),
 }

@@ -183,20 +183,22 @@ def test_the_audit_log_can_be_filtered(punctual):
 
 
 def test_a_bulk_operation_asks_for_confirmation_and_continues_until_no_task_is_left(punctual):
-    answers = {
-        "GET /tasks": {"items": [{"id": "1"}, {"id": "2"}], "next": None},
-        "POST /tasks/bulk/pause": [{"tasks": 1000, "more": True}, {"tasks": 7, "more": False}],
-    }
+    def changes(result):
+        return [request for request in result.script.of("/tasks/bulk/pause") if "dry_run" not in request["body"]]
+
+    preview = {"total": 1007, "items": [], "as_of": "2090-01-01T00:00:00.000001+00:00"}
+    steps = [preview, {"tasks": 1000, "more": True}, {"tasks": 7, "more": False}, {"total": 0}]
+    answers = {"POST /tasks/bulk/pause": steps}
     words = ["tasks", "pause", "--label", "team:billing", "--note", "holidays"]
     result = punctual(answers, *words, stdin="y\n")
-    assert "pause every task with label=team:billing (2 now)?" in result.stderr
+    assert "pause every task with label=team:billing (1,007 now)?" in result.stderr
     assert result.stdout.removeprefix(" y\n") == "paused: 1007\n"  # the runner of Click 8.3 echoes the answer there
-    sent = result.script.of("/tasks/bulk/pause")
-    assert [request["body"] for request in sent] == 2 * [{"label": ["team:billing"], "note": "holidays"}]
+    sent = changes(result)
+    body = {"label": ["team:billing"], "note": "holidays", "as_of": preview["as_of"]}
+    assert [request["body"] for request in sent] == [body, body]
     assert len({request["headers"]["Idempotency-Key"] for request in sent}) == 2
-    refused = punctual(answers, *words, stdin="n\n", code=1)
-    assert refused.script.of("/tasks/bulk/pause") == []
-    assert punctual(answers, *words, stdin="", code=1).script.of("/tasks/bulk/pause") == []
+    for refusal in ("n\n", ""):
+        assert changes(punctual({"POST /tasks/bulk/pause": preview}, *words, stdin=refusal, code=1)) == []
 
 
 def test_with_yes_there_is_no_confirmation_and_an_error_reports_what_was_done_before(punctual):

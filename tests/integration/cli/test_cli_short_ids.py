@@ -89,7 +89,7 @@ def test_a_restricted_key_finds_only_its_own_tasks_and_runs(punctual, ask, creat
     key = ask("keys", "create", "--name", "a", "--role", "viewer", "--label", "team:a")["key"]
     assert ask("tasks", "show", "abcdef12", PUNCTUAL_KEY=key)["name"] == "mine"
     error = punctual("runs", "show", run[:8], code=1, PUNCTUAL_KEY=key).stderr
-    assert error == f"punctual: There is no run '{run[:8]}'.\n"
+    assert error == f"punctual: There is no run or task '{run[:8]}'.\n"
 
 
 @pytest.mark.parametrize("prefix", ["", "abcdef1", "abcdef1g", "abcdef12%0A", "abcdef12-12345", f"{FIRST}0"])

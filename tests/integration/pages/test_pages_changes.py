@@ -150,3 +150,11 @@ def test_the_audit_page_shows_the_command_and_schedule_of_a_new_task_in_words(br
     }
     assert "first-secret" not in page.text
     assert "second-secret" not in page.text
+
+
+def test_a_version_whose_time_has_passed_is_not_offered(browser, client, register):
+    task = register(schedule={"type": "now"})
+    client.patch(f"{TASKS}/{task['id']}", json={"priority": 9})
+    assert "/restore?version=1" in browser.get(f"/tasks/{task['id']}").text
+    client.patch(f"{TASKS}/{task['id']}", json={"schedule": DAILY})
+    assert "/restore" not in browser.get(f"/tasks/{task['id']}").text

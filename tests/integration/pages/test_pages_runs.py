@@ -197,3 +197,12 @@ def test_all_runs_of_a_task_are_found_by_its_present_name_and_target(browser, cl
     }.items():
         page = browser.get(f"/runs?{query}").text
         assert [run for run in (first, second) if run in page] == expected, query
+
+
+def test_an_action_that_changes_no_run_gives_the_reason(browser, send, run):
+    send("/runs/retry", run=run["id"])
+    assert runs.NONE_RETRIED in browser.get("/runs").text
+
+
+def test_a_part_of_a_target_leads_to_its_whole_name(browser, run):
+    assert ">Target debug.echo</a>" in browser.get("/runs?target=ECHO").text

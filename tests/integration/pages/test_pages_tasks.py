@@ -203,6 +203,18 @@ def test_a_backfill_asks_for_confirmation_with_the_number_of_runs(client, browse
     assert len(client.get(f"/api/v1/tasks/{task['id']}/runs").json["items"]) == 4
 
 
+def test_a_confirmed_backfill_leaves_out_the_times_that_have_passed_since(client, send, register, still_clock):
+    since = clock.now().replace(microsecond=0) - timedelta(seconds=90)
+    task = register(schedule={"type": "interval", "every": 60, "anchor": since.isoformat()})
+    address = f"/tasks/{task['id']}/backfill"
+    preview = send(address, since=since.isoformat(), until="2090-01-01T00:00").text
+    shown = {each["name"]: each["value"] for _, each in Tags(preview).found if each.get("type") == "hidden"}
+    still_clock.advance(120)
+    for _ in range(2):
+        assert send(address, **shown).status_code == 303
+    assert len(client.get(f"/api/v1/tasks/{task['id']}/runs").json["items"]) == 2
+
+
 @pytest.mark.parametrize("order", ["newest", "name", "next"])
 def test_each_order_lists_every_task_once(browser, register, monkeypatch, order):
     monkeypatch.setattr("web.ui.tasks.task_list.LIMIT", 7)
@@ -224,7 +236,7 @@ def test_the_audit_log_shows_the_changes_of_a_task(browser, client, task):
     client.patch(f"/api/v1/tasks/{task['id']}", json={"priority": 9})
     assert browser.get("/audit").text.count("<del>5</del> → <ins>9</ins>") == 1
     assert "No entries match these filters" in browser.get("/audit?action=revoke").text
-    assert "since: " in browser.get("/audit?since=nonsense").text
+    assert "From: " in browser.get("/audit?since=nonsense").text
 
 
 def test_a_list_of_only_finished_tasks_links_to_them(browser, register):
@@ -271,3 +283,14 @@ def test_the_first_tab_names_the_tasks_that_finished_last(browser, visitor, regi
     assert named(browser.get("/tasks?label=team:0")) == ["done-0"]
     assert named(visitor("viewer", labels={"team": "1"}).get("/tasks")) == ["done-1"]
     assert named(browser.get("/tasks?health=paused")) == []
+
+
+def test_spaces_in_a_label_filter_do_not_matter(browser, register):
+    register(name="invoices", labels={"team": "billing"})
+    assert ">invoices</a>" in browser.get("/tasks", query_string={"label": " team : billing "}).text
+
+
+@pytest.mark.parametrize("query", ["state=paused", "note=upgrade", "health=healthy", "order=next", "cause=down"])
+def test_a_filter_without_a_field_can_be_removed(browser, task, query):
+    links = [attrs for _, attrs in Tags(browser.get(f"/tasks?{query}").text).found]
+    assert [each["href"] for each in links if each.get("aria-label", "").startswith("Remove the filter")] == ["/tasks"]

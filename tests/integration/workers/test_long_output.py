@@ -112,3 +112,13 @@ def test_the_task_that_uses_most_loses_its_oldest_output(configure):
         while long_output.delete_excess(session):
             pass
     assert sorted(row.start for row in stored_rows()) == [*range(7), 12, 13, 14]
+
+
+def test_the_page_of_a_run_links_to_the_whole_output(browser, visitor, run):
+    execute(run, lambda: print(TEXT, end=""))
+    address = f"/runs/{run.run}/output?attempt=1"
+    assert f'href="{address}">Show all' in browser.get(f"/runs/{run.run}").text
+    assert visitor("viewer").get(address).text == TEXT
+    disposition = browser.get(f"{address}&download=1").headers["Content-Disposition"]
+    assert disposition == f"attachment; filename=run-{run.run.hex[:8]}-1.log"
+    assert visitor("viewer", labels={"team": "other"}).get(address).status_code == 404

@@ -66,9 +66,8 @@ def apply_action(console: Console, action: str, task: str | None, options: Json,
         return
     preview = {} if is_confirmed else _confirm(console, action, filters)
     total = _apply_to_all(console, action, filters | extra | preview)
-    if preview and (left := console.api.post(f"/tasks/bulk/{action}", filters | {"dry_run": True})["total"]):
-        tasks = wording.count(left, "task")
-        console.say(f"note: {tasks} changed or appeared after the question. Repeat the command to {action} the rest.")
+    if preview:
+        _note_rest(console, action, filters)
     if console.as_json:
         console.json({"tasks": total})
     else:
@@ -137,6 +136,13 @@ def _confirm(console: Console, action: str, filters: Json) -> Json:
     matching = ", ".join(f"{name}={value}" for name in values for value in values[name])
     click.confirm(f"{action} every task with {matching} ({preview['total']:,} now)?", abort=True, err=True)
     return {"as_of": preview["as_of"]}
+
+
+def _note_rest(console: Console, action: str, filters: Json) -> None:
+    with suppress(PunctualError):  # the action is done, so the command must not fail
+        if left := console.api.post(f"/tasks/bulk/{action}", filters | {"dry_run": True})["total"]:
+            tasks = wording.count(left, "task")
+            console.say(f"note: {tasks} changed or appeared after the question. Repeat the command for the rest.")
 
 
 def _apply_to_all(console: Console, action: str, body: Json) -> int:

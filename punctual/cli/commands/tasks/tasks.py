@@ -37,6 +37,11 @@ def _next_run(task: Json) -> str | None:
     return f"{task['next_run_at']} (skipped)" if is_skipped else task["next_run_at"]
 
 
+def _health(task: Json) -> str:
+    status, duration = task_views.status(task).text, task_views.running_for(task)
+    return f"{status} (running for {duration})" if duration else status
+
+
 COLUMNS: dict[str, output.Column] = {
     "id": "id",
     "name": "name",
@@ -44,8 +49,7 @@ COLUMNS: dict[str, output.Column] = {
     "target": "target",
     "schedule": lambda task: output.schedule(task["schedule"]),
     "next run": _next_run,
-    "running for": task_views.running_for,
-    "health": lambda task: task_views.status(task).value,
+    "health": _health,
 }
 
 DRY_RUN_HELP = "Show the effect on the forecast without saving the task."
