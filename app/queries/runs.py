@@ -54,7 +54,8 @@ _CURRENT_TIME = case(
     (exists().where(_IS_OF_RUN, Attempt.attempt == Run.attempt), None),  # it has ended, and is among the past ones
     else_=func.coalesce(Run.finished_at, func.statement_timestamp()) - Run.attempt_started_at,
 )
-DURATION = func.coalesce(_PAST_TIME + _CURRENT_TIME, _PAST_TIME, _CURRENT_TIME, type_=Interval()).label("duration")
+_TIME: ColumnElement[Any] = func.coalesce(_PAST_TIME + _CURRENT_TIME, _PAST_TIME, _CURRENT_TIME, type_=Interval())
+DURATION = _TIME.label("duration")
 """The time of a run's attempts, without the waits between them. Null before the first start."""
 
 NEWEST_SLOT = Order(column=Run.scheduled_for, ascending=False, parse=pagination.parse_time)

@@ -68,6 +68,15 @@ def current_replica(use, read_url, eventually, monkeypatch):
     return monitor
 
 
+def test_a_preview_from_the_replica_is_as_old_as_its_last_check(current_replica):
+    current_replica.synced_until -= 5
+    now = datetime.now(UTC)
+    with reads.reading() as session:
+        assert (now - reads.complete_until(session, now)).total_seconds() >= 5
+    with reads.on_primary() as session:
+        assert reads.complete_until(session, now) == now
+
+
 def names(client):
     answer = client.get("/api/v1/tasks")
     assert answer.status_code == 200, answer.json

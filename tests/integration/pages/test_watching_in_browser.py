@@ -52,9 +52,9 @@ def test_an_open_dialog_cancels_only_the_runs_that_it_has_counted(page, client, 
 def test_a_run_that_fails_while_it_is_watched_gets_its_title_and_dialog(page, start):
     run = start("export")
     page.goto(f"/tasks/{run['task_id']}")
-    expect(page.locator("#running")).to_contain_text(re.compile(r"has been running for \d\d:\d\d"))
+    expect(page.locator("#running")).to_contain_text(re.compile(r"Running for \d\d:\d\d"))
     assert_accessible(page)
-    page.get_by_role("link", name="A run", exact=True).click()
+    page.locator("#running").click()
     expect(page).to_have_title("Running run of export · Punctual")
     fail_all(error={"type": "KeyError", "message": "'customer'", "traceback": None})
     expect(page).to_have_title("Failed run of export · Punctual")

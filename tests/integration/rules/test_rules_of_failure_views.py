@@ -99,7 +99,7 @@ def test_a_task_shows_its_running_run(system, browser, punctual, terminal):
     assert "running for 2h" in terminal("tasks", "list")
     assert run["id"] in punctual("tasks", "show", "export").stdout
     assert re.search(r"healthy \(running for 2h\w*\)$", punctual("tasks", "list").stdout)
-    assert f'/runs/{run["id"]}">A run</a> has been running' in browser.get(f"/tasks/{task['id']}").text
+    assert f'/runs/{run["id"]}"><b>Running for' in browser.get(f"/tasks/{task['id']}").text
 
 
 @thorough

@@ -1,5 +1,7 @@
 """A confirmed action changes only the items that matched at its preview, and that still match."""
 
+from urllib.parse import urlencode
+
 import click
 import pytest
 from support import obstacles
@@ -35,9 +37,9 @@ def look(browser):
         hidden = {each["name"]: each["value"] for each in tags if each.get("type") == "hidden"}
         hidden = {name: hidden[name] for name in hidden.keys() & {"csrf_token", "once", "as_of"}}
 
-        def press(start, **fields):
+        def press(start, *, is_offered=True, **fields):
             actions = (each.get("formaction") or each.get("action") or "" for each in tags)
-            action = next(each for each in actions if each.startswith(start))
+            action = next(each for each in actions if each.startswith(start)) if is_offered else start
             if fields.get("matching"):
                 [fields["matching"]] = [each["value"] for each in tags if each.get("name") == "matching"]
             return browser.post(action, data=hidden | fields)
@@ -124,6 +126,16 @@ def test_pausing_the_tasks_of_a_cause_leaves_a_task_that_failed_later(system, lo
     system.ended(later, within=15)
     press("/tasks/selection?")
     assert task_states(system, [*tasks, later]) == ["paused", "paused", "active"]
+
+
+@thorough
+def test_dismissing_a_cause_leaves_an_incident_that_opened_later(system, look):
+    fail(system)
+    [incident] = system.get("/incidents")["items"]
+    press = look("/incidents")
+    later = fail(system)
+    press(f"/incidents/dismiss?{urlencode({'cause': incident['cause']})}", is_offered=False)
+    assert [each["task_id"] for each in system.get("/incidents", open=1)["items"]] == [later["id"]]
 
 
 @thorough
