@@ -1,4 +1,6 @@
-"""The pages of keys, limits, the forecast and the manual in Chromium."""
+"""The pages of keys, limits, the overview, the forecast and the manual in Chromium."""
+
+from uuid import UUID
 
 import pytest
 from playwright.sync_api import expect
@@ -8,7 +10,9 @@ from support.stores import ROOT
 from support.tabs import assert_accessible, signed_in_tab
 
 from app import clock, db, forecast
+from app.enums import IncidentKind
 from app.models import Duration, Node
+from app.monitoring import causes, incidents
 
 
 @pytest.fixture
@@ -82,3 +86,14 @@ def test_the_search_of_the_header_leads_to_a_section_of_the_manual(page):
     check_layout(page, "manual-search")
     page.get_by_role("link", name="A run is stuck in running").click()
     expect(page.get_by_role("heading", name="A run is stuck in running")).to_be_in_viewport()
+
+
+def test_the_overview_shows_a_long_cause_whole(page, task):
+    cause = causes.no_worker("reports-of-the-billing-team-that-are-sent-to-all-customers-at-night")
+    with db.transaction() as session:
+        incidents.report(session, IncidentKind.LATE, [incidents.Problem(task_id=UUID(task["id"]), cause=cause)])
+    page.goto("/")
+    why = page.locator(".problems .why")
+    expect(why).to_contain_text("customers-at-night")
+    assert why.evaluate("text => text.scrollWidth <= text.clientWidth && text.scrollHeight <= text.clientHeight")
+    check_layout(page, "long-cause")
