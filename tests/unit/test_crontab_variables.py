@@ -4,8 +4,8 @@ import re
 
 import pytest
 
+from app.arguments import variables
 from punctual.cli.importers import crontab, shell_variables
-from workers.targets import shell
 
 
 @pytest.mark.parametrize(
@@ -27,4 +27,4 @@ def test_each_variable_that_a_crontab_uses_but_does_not_set_is_noted_once(text, 
 
 
 def test_the_import_knows_the_variables_that_a_command_inherits():
-    assert shell_variables.INHERITED == shell.INHERITED_VARIABLES
+    assert shell_variables.INHERITED == variables.INHERITED

@@ -19,7 +19,7 @@ from punctual.execution.output import MAX_WHOLE
 WHOLE = MAX_WHOLE * 5 // 4
 """Bytes at the start of which none is dropped. That is more than is stored, because colours and marks are removed."""
 
-MAX_READY = 256
+MAX_READY = 64
 """Steps that may wait for their turn. Above that, the program's pipes are not read, so that its memory is bounded."""
 
 INTERVAL = 1.0
