@@ -30,6 +30,7 @@ def warnings(body, content_type="text/plain"):
         ("{{scheduled_for-1d}}", "2025-03-30T00:30:00+01:00"),
         ("{{scheduled_for-24h}}", "2025-03-29T23:30:00+01:00"),
         ("{{planned_for-1mo:%Y-%m-%d}}", "2025-02-28"),
+        ("{{scheduled_for-1d:%F %T}}", "2025-03-30 00:30:00"),
         ("{{scheduled_for-3months:%Y-%m}}", "2024-12"),
         ("{{url:scheduled_for+1w:%d/%m}}", "07%2F04"),
         ("{{literal:scheduled_for-1d}}", "{{scheduled_for-1d}}"),

@@ -16,7 +16,7 @@ from app.messages import EMAIL, WEBHOOK, RunReference
 from app.models import Incident, Run, Task
 from app.monitoring import causes, incidents, nodes
 from app.monitoring.incidents import Problem
-from app.notifications import digest, sender
+from app.notifications import digest, sender, text
 from app.tasks.system.system_tasks import register
 
 MAIL = {"PUNCTUAL_SMTP_URL": "smtp://mail", "PUNCTUAL_MAIL_FROM": "punctual@example.com"}
@@ -148,9 +148,11 @@ def test_a_notification_has_the_reason_of_an_unusual_failure_among_many_with_one
         first, last = (past_run(now - timedelta(seconds=ago), RunState.FAILED, task_id=task.id) for ago in (60, 0))
         problem = Problem(task_id=task.id, run_id=last["id"], slot=first["scheduled_for"], last_slot=now, count=2)
         incidents.report(session, IncidentKind.FAILED, [problem])
-    add([first, last | {"error": {"type": "KeyError", "message": "'total'", "traceback": None}}])
-    listed = create_notifications()[BY_MAIL]["incidents"]
-    assert [incident["why"] for incident in listed] == [None] * 5 + ["KeyError: 'total'"]
+    trace = 'Traceback (most recent call last):\n  File "/srv/shop/jobs.py", line 7, in nightly\nKeyError: 1\n'
+    add([first, last | {"error": {"type": "KeyError", "message": "'total'", "traceback": trace}}])
+    notice = create_notifications()[BY_MAIL]
+    assert [incident["why"] for incident in notice["incidents"]] == [None] * 5 + ["KeyError: 'total'"]
+    assert "/srv/shop/jobs.py, line 7, in nightly" in text.webhook_body(notice, "")["text"]
 
 
 def test_an_incident_that_closed_immediately_causes_two_notifications(create):

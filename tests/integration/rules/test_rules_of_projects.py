@@ -5,7 +5,9 @@ import sys
 import textwrap
 
 import pytest
+from sqlalchemy import text as sql
 
+from app import db
 from workers.targets import projects  # noqa: F401 - provides the targets
 
 MANUAL = {"type": "manual"}
@@ -239,3 +241,10 @@ def test_apply_shows_the_changed_argument_and_repeats_no_advice(system, punctual
     assert "warning" not in apply(report={"region": "eu", "days": 1}, other="unchanged").stderr
     [row] = apply(report={"days": 1, "region": "us"}, other="unchanged").stdout.splitlines()[1:]
     assert row.split() == ["update", "echo", "kwargs.report.region", "eu", "us"]
+
+
+def test_the_system_command_counts_the_functions_that_run_as_programs(system, punctual):
+    with db.transaction() as session:
+        session.execute(sql("""UPDATE nodes SET details = details || '{"running": 1, "async_runs": 2}'"""))
+    [worker] = [line for line in punctual("system").stdout.splitlines() if line.startswith("worker1@test")]
+    assert worker.split()[-1] == "3"

@@ -22,6 +22,7 @@ from billiard.exceptions import SoftTimeLimitExceeded
 from support.stores import ROOT, poll
 
 import punctual
+from app import settings
 from app.arguments import variables
 from app.messages import RunReference
 from workers import programs
@@ -216,6 +217,7 @@ def test_the_error_names_a_missing_working_directory(tmp_path):
 
 
 def test_a_program_gets_only_few_variables_of_the_workers_environment(monkeypatch):
+    settings.load()  # an earlier test may have cleared it, and these variables are not valid
     for name in SECRETS:
         monkeypatch.setenv(name, f"secret of {name}")
         monkeypatch.setenv(f"{name}_FILE", "/run/secrets/x")
