@@ -21,7 +21,7 @@ from punctual.errors import flat
 from punctual.text import text_files, wording
 from web.access import auth
 from web.schemas import calendars as calendar_schemas
-from web.ui import edits, refusals, rendering
+from web.ui import edits, once, refusals, rendering
 from web.ui.rendering import blp, page, redirect
 
 MAX_TASKS = 50
@@ -123,6 +123,7 @@ def change_calendar(name: str) -> flask.Response:
 
 
 @blp.post("/calendars/<string:name>/delete")
+@once.view
 def delete_calendar(name: str) -> flask.Response:
     with auth.transaction() as session:
         calendars.remove(session, name)

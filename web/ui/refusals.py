@@ -6,7 +6,6 @@ A view only raises the error. The browser returns to the page, where `forms.js` 
 import re
 from collections.abc import Mapping
 from http import HTTPStatus
-from urllib.parse import unquote, urlsplit
 
 import flask
 
@@ -70,18 +69,5 @@ def back_to_page(status: int, message: str, problems: errors.FieldErrors) -> fla
         return None
     names = flask.g.get("labels", {})
     text = " ".join(lines(problems, names)) or reword(message, names)
-    return rendering.redirect(text[:MAX_MESSAGE], _origin(status), "lasting unsaved")
-
-
-def _origin(status: int) -> str:
-    """Return the page of the form. A page that asks for a confirmation has no address, so the one before it counts."""
-    addresses = [rendering.form_page()]
-    if status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:  # such a form cannot be read
-        addresses.append(rendering.safe_address(flask.request.form.get("back")))
-    addresses.append(flask.request.script_root + flask.request.path.rpartition("/")[0])
-    routes = flask.current_app.url_map.bind("")
-    for address in filter(None, addresses):
-        path = unquote(urlsplit(address).path).removeprefix(flask.request.script_root)
-        if routes.test(path, "GET"):
-            return address
-    return flask.url_for("ui.overview")
+    address = rendering.form_page() or flask.url_for("ui.overview")
+    return rendering.redirect(text[:MAX_MESSAGE], address, "lasting unsaved")

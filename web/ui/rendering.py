@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import cache
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from zoneinfo import ZoneInfo
 
 import flask
@@ -22,7 +22,6 @@ from werkzeug.datastructures import MultiDict
 
 from app import clock, errors, queries
 from app.schedules import timezones
-from punctual.errors import error_lines
 from web import path_prefix
 from web.access import auth
 from web.ui import filters
@@ -163,13 +162,6 @@ def redirect(message: str, address: str, category: str = "message") -> flask.Res
     return flask.make_response(flask.redirect(address, 303))  # `redirect` returns a plain werkzeug response
 
 
-def back_to_dialog(error: errors.Invalid) -> flask.Response:
-    """Return to the page of a rejected dialog. The script opens it again, with its input and this error."""
-    if (address := form_page()) is None:
-        raise error
-    return redirect(" ".join(error_lines(error.errors))[:500] or error.message, address, "lasting unsaved")
-
-
 def is_from_own_page() -> bool:
     return urlsplit(flask.request.referrer or "").netloc == flask.request.host
 
@@ -185,7 +177,17 @@ def safe_address(address: str | None) -> str | None:
         return None
     if urlsplit(address).netloc or not address.isprintable():
         return None
-    return path_prefix.confine(address)
+    confined = path_prefix.confine(address)
+    return confined and _page_of(confined)
+
+
+def _page_of(address: str) -> str:
+    """Return the page for an address. A confirmation has only the address of its action, which lies below its page."""
+    path = urlsplit(address).path
+    route, routes = unquote(path).removeprefix(flask.request.script_root), flask.current_app.url_map.bind("")
+    if routes.test(route, "POST") and not routes.test(route, "GET"):
+        return path.rpartition("/")[0] or "/"
+    return address
 
 
 def asset(endpoint: str, name: str) -> str:

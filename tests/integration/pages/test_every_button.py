@@ -12,14 +12,15 @@ from werkzeug.datastructures import MultiDict
 
 from app import clock, db
 from app.enums import IncidentKind
-from app.monitoring import incidents
+from app.monitoring import causes, incidents
 from web.access import auth
 
 TEAM = {"team": "billing"}
 NOT_PAGES = ("/api/", "/docs", "/manual/", "/calendar/")
-NOT_OFFERED = {"ui.show_manual", "ui.save_arguments"}
-"""The manual has its own tests, and saving arguments needs a run that repaired another."""
-LAST = ("maintenance", "delete", "revoke", "sign-out")
+NOT_OFFERED = {"ui.save_arguments"}
+"""It needs a run that has repaired another one."""
+ENDS_SESSION = ("/revoke", "/sign-out")
+LAST = ("maintenance", "delete", *ENDS_SESSION)
 """Buttons that remove other buttons, in the order in which they are pressed."""
 
 
@@ -45,6 +46,10 @@ def installation(client, register, make_key):
     with db.transaction() as session:
         problem = incidents.Problem(task_id=ids["daily"], run_id=failed["id"], slot=db.now(session))
         incidents.report(session, IncidentKind.FAILED, [problem])
+        causes_by_name = dict.fromkeys(("delay", "next"), causes.Cause("host", "the host is slow")) | {"manual": None}
+        late = [incidents.Problem(task_id=ids[name], cause=cause) for name, cause in causes_by_name.items()]
+        incidents.report(session, IncidentKind.LATE, late)
+    client.patch(f"/api/v1/tasks/{ids['daily']}", json={"notify": {"webhook": "https://hooks.example/a"}})
     client.post(f"/api/v1/tasks/{ids['manual']}/run")
     client.post(f"/api/v1/tasks/{ids['paused']}/pause", json={"note": "Waits for a fix"})
     client.delete(f"/api/v1/tasks/{ids['deleted']}")
@@ -69,7 +74,6 @@ class Visit:
             return
         self.pages[key] = (address, [])
         answer = self.browser.get(address, follow_redirects=True)
-        self.endpoints.add(self.routes.match(parts.path)[0])
         if answer.status_code != 200:
             self.faults.append(f"the link {address} has status {answer.status_code}")
         elif answer.mimetype == "text/html":
@@ -95,12 +99,14 @@ class Visit:
         headers = {"Referer": f"http://localhost{origin}"}
         answer = self.browser.post(address, data=MultiDict(button.fields), headers=headers, follow_redirects=True)
         is_error_page = answer.status_code not in {200, 422} or "Go to Overview" in answer.text
+        if answer.request.path == "/sign-in" and not address.endswith(ENDS_SESSION):
+            self.faults.append(f"“{button.label}” on {origin} was pressed without a session")
         if is_error_page or re.search("requires the role|is restricted to", answer.text):
             self.faults.append(f"“{button.label}” on {origin}: {answer.status_code} {words(answer.text)[-300:]}")
             return
         is_question = answer.status_code == 200 and not answer.history
         for each in Offers(answer.text, self.required).buttons:
-            is_new = each.label == "Undo" or (is_question and "sign-out" not in each.address)
+            is_new = each.label == "Undo" or (is_question and not each.address.endswith(ENDS_SESSION))
             if is_new or each.address.startswith("/maintenance"):
                 self.press(answer.request.full_path.rstrip("?"), each)
 
@@ -119,6 +125,7 @@ def test_no_link_or_button_ends_on_an_error_page(app, visitor, role, bounds):
     visit.explore("/")
     visit.press_all()
     assert visit.faults == []
-    allowed = {name for name, needed in auth.RULES.items() if name.startswith("ui.") and needed == role}
+    actions = {rule.endpoint for rule in app.url_map.iter_rules() if "POST" in rule.methods}
+    allowed = {name for name in actions if name.startswith("ui.") and auth.RULES[name] == role}
     withheld = {name for name in allowed if bounds and name.endswith("calendar")}
     assert allowed - visit.endpoints == withheld | (allowed & NOT_OFFERED)

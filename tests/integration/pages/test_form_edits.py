@@ -258,3 +258,8 @@ def test_a_function_of_a_project_is_an_ordinary_target(client, browser, edit):
     save(args="[1]")
     task = client.get(f"/api/v1{address}").json
     assert (task["target"], task["args"], task["kwargs"]) == ("shop/app.jobs:nightly", [1], {"text": "{{run}}"})
+
+
+def test_a_second_click_on_delete_ends_on_the_calendar_list(client, send):
+    client.put("/api/v1/calendars/office", json={})
+    assert [send("/calendars/office/delete", once="1").location for _ in range(2)] == ["/calendars"] * 2

@@ -65,3 +65,8 @@ def test_the_task_form_names_no_route(send):
     assert answer.status_code == 422
     assert "gone" in answer.text
     assert "GET /" not in answer.text
+
+
+def test_a_button_on_a_confirmation_returns_to_the_page_before_it(send, task):
+    address = f"/tasks/{task['id']}"
+    assert send(f"{address}/pause", back=f"{address}/backfill").location == address
