@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
+from unittest.mock import ANY
 from urllib.parse import quote
 
 import pytest
@@ -171,7 +172,8 @@ def test_every_bulk_action_has_a_dry_run_that_names_objects_and_stores_nothing(c
         answers = [call(client, route, "dry_run=1", key), call(client, route, "dry_run=0", key, dry_run=True)]
         answers.append(call(client, route, "dry_run=true", key, dry_run=False))
         for answer in answers:
-            assert (answer.status_code, answer.json) == (200, answers[0].json), route.name
+            same = answers[0].json | ({"as_of": ANY} if "as_of" in answers[0].json else {})  # the time of each answer
+            assert (answer.status_code, answer.json) == (200, same), route.name
             assert NAMED.get(route.name, "daily report") in answer.text, route.name
     assert stored() == before
 
