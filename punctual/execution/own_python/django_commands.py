@@ -2,6 +2,7 @@
 
 import runpy
 import sys
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
@@ -28,13 +29,15 @@ def read_manage_py(function: str) -> None:
     if _has_read or not script.is_file() or b"django" not in script.read_bytes().lower():  # Flask projects have one too
         return
     utility = import_module("django.core.management").ManagementUtility
-    execute, argv = utility.execute, sys.argv[:]
-    utility.execute, sys.argv[:] = _stop, [str(script), project_targets.command_of(function) or function]
+    execute, argv, command = utility.execute, sys.argv[:], project_targets.command_of(function)
+    utility.execute, sys.argv[:] = _stop, [str(script), command or function]
     try:
         with suppress(_Reached):
             runpy.run_path(str(script), run_name="__main__")
     finally:
-        utility.execute, sys.argv[:] = execute, argv
+        utility.execute = execute
+        if not command:  # settings may depend on the command, but a function may parse its own arguments
+            sys.argv[:] = argv
     _has_read.append(script)
 
 
@@ -54,17 +57,25 @@ class Call:
         self.name = name
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        self.check(*args, **kwargs)
-        return import_module("django.core.management").call_command(self.name, *args, **kwargs)
+        return self._call(args, kwargs, executes=True)
 
     def check(self, /, *args: Any, **kwargs: Any) -> None:
-        """Parse the arguments without executing the command. Only its parser knows how options may be shortened."""
+        """Only parse the arguments. No file is opened from now on, because `FileType("w")` would empty it."""
+        import_module("argparse").FileType.__call__ = lambda _, name: name
+        self._call(args, kwargs, executes=False)
+
+    def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], *, executes: bool) -> Any:
         management = import_module("django.core.management")
         app = management.get_commands().get(self.name)
         if app is None:
             raise management.CommandError(f"Unknown command: {self.name!r}")
         command = management.load_command_class(app, self.name)
-        command.execute = lambda *_, **options: options
-        parsed = management.call_command(command, *args, **kwargs)
-        if any(parsed.get(name) for name in project_targets.REFUSED_OPTIONS):
-            raise NotAllowed(project_targets.OPTIONS_REFUSAL)
+        execute = command.execute
+
+        def guard(*parsed: Any, **options: Any) -> Any:  # only the parser knows how options may be shortened
+            if any(options.get(name) for name in project_targets.REFUSED_OPTIONS):
+                raise NotAllowed(project_targets.OPTIONS_REFUSAL)
+            return execute(*parsed, **options) if executes else None
+
+        command.execute = guard
+        return management.call_command(command, *args, **kwargs)

@@ -8,6 +8,8 @@ import pytest
 from sqlalchemy import text as sql
 
 from app import db
+from app.projects import Place
+from deploy.local import own_python
 from workers.targets import projects  # noqa: F401 - provides the targets
 
 MANUAL = {"type": "manual"}
@@ -60,12 +62,14 @@ JOBS = """
 """
 
 COMMAND = """
+    import argparse
     from django.conf import settings
     from django.core.management.base import BaseCommand
 
     class Command(BaseCommand):
         def add_arguments(self, parser):
             parser.add_argument("name")
+            parser.add_argument("--report", type=argparse.FileType("w"))
             parser.add_argument("--times", type=int, default=1)
 
         def handle(self, name, times, **options):
@@ -248,3 +252,14 @@ def test_the_system_command_counts_the_functions_that_run_as_programs(system, pu
         session.execute(sql("""UPDATE nodes SET details = details || '{"running": 1, "async_runs": 2}'"""))
     [worker] = [line for line in punctual("system").stdout.splitlines() if line.startswith("worker1@test")]
     assert worker.split()[-1] == "3"
+
+
+def test_a_check_parses_the_options_of_a_command_and_empties_no_file(django_folder):
+    (django_folder / "report").write_text("of last night")
+    calls = [(["a", "--report=report"], False), (["a", "--time-s=2"], False), ([], False), ([], True)]
+    checks = [{"function": "manage.py:greet", "args": args, "kwargs": {}, "may_omit": omits} for args, omits in calls]
+    place = Place([sys.executable], {}, str(django_folder), {})
+    fits, unknown, incomplete, manual = own_python.check(place, checks, ["manage.py:greet"])
+    assert (fits, manual, (django_folder / "report").read_text()) == (None, None, "of last night")
+    assert "unrecognized arguments: --time-s=2" in unknown
+    assert "arguments are required: name" in incomplete
