@@ -823,7 +823,7 @@ CREATE TABLE long_output (
     start bigint NOT NULL,
     size integer NOT NULL,
     task_id uuid NOT NULL,
-    stored_at timestamp with time zone NOT NULL DEFAULT now(),
+    stored_at timestamp with time zone NOT NULL,
     content bytea NOT NULL,
     CONSTRAINT pk_long_output PRIMARY KEY (run_id, attempt, start)
 );

@@ -17,7 +17,7 @@ LONG_OUTPUT = """
         start bigint NOT NULL,
         size integer NOT NULL,
         task_id uuid NOT NULL,
-        stored_at timestamptz NOT NULL DEFAULT now(),
+        stored_at timestamptz NOT NULL,
         content bytea NOT NULL,
         CONSTRAINT pk_long_output PRIMARY KEY (run_id, attempt, start)
     )

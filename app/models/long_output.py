@@ -3,7 +3,7 @@
 from datetime import datetime
 from uuid import UUID
 
-from sqlalchemy import BigInteger, Index, SmallInteger, text
+from sqlalchemy import BigInteger, Index, SmallInteger
 from sqlalchemy.orm import Mapped, mapped_column
 
 from app.models.base import Base
@@ -21,7 +21,7 @@ class LongOutput(Base):
     size: Mapped[int]
     """Bytes of its text."""
     task_id: Mapped[UUID]
-    stored_at: Mapped[datetime] = mapped_column(server_default=text("now()"), index=True)
+    stored_at: Mapped[datetime] = mapped_column(index=True)
     content: Mapped[bytes]
     """The masked text in gzip, which may have several members."""
 

@@ -63,7 +63,7 @@ LEFT_BEHIND = {
     "source_gates": ("source, reported_at, watched_at, held_until", "name, now(), now(), now()"),
     "offers": ("digest, content, app_queues, seen_at", "name, '{}', '[]', now()"),
     "obstacles": ("task_id, kind, message, remedy, since", "task, 'no_worker', '', '', now()"),
-    "long_output": ("run_id, attempt, start, size, task_id, content", "task, 1, 0, 0, task, ''"),
+    "long_output": ("run_id, attempt, start, size, task_id, content, stored_at", "task, 1, 0, 0, task, '', now()"),
     "app_queues": ("name, created_at, seen_at", "name, now(), now()"),
 }
 """For each table, the columns and values of a row that is no longer in use."""

@@ -70,8 +70,8 @@ def test_a_restored_database_has_the_same_content_and_can_be_used(
 
 
 def test_a_backup_omits_long_output_but_the_copy_for_a_shard_has_it(folder, database, empty):
-    values = "gen_random_uuid(), 1, 0, 0, gen_random_uuid(), ''"
-    ask(database, f"INSERT INTO long_output (run_id, attempt, start, size, task_id, content) VALUES ({values})")
+    values = "gen_random_uuid(), 1, 0, 0, gen_random_uuid(), now(), ''"
+    ask(database, f"INSERT INTO long_output VALUES ({values})")
     for is_copy in (False, True):
         restore.restore(empty, backup.make_backup(database, folder, is_copy=is_copy), force=True)
         assert ask(empty, "SELECT count(*) FROM long_output") == [(int(is_copy),)]
