@@ -206,7 +206,8 @@ def test_every_page_and_list_opens_and_none_is_partial_while_a_shard_is_down(app
     task = create_in(client, 1, name="office")
     run = client.post(f"{TASKS}/{task['id']}/run").json
     browser.environ_base |= client.environ_base
-    addresses = [each for each in addresses_to_read(app, task, run) if each not in {"/api/v1/ids", "/week"}]
+    left_out = {"/api/v1/ids", "/week", "/manual"}  # they need a parameter, or redirect
+    addresses = [each for each in addresses_to_read(app, task, run) if each not in left_out]
     assert len(addresses) > 40
     assert {each: code for each in addresses if (code := browser.get(each).status_code) != 200} == {}
     with two.stopped(1):
