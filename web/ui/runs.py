@@ -29,7 +29,7 @@ from web.access import auth
 from web.incoming import lists
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
-from web.ui import charts, form_values, once, previews, rendering, timelines
+from web.ui import charts, form_values, once, previews, rendering, target_choices, timelines
 from web.ui.fields import run_dialog
 from web.ui.filters import count, error_kind, exact
 from web.ui.rendering import blp, page, redirect, redirect_back
@@ -104,7 +104,7 @@ def all_runs() -> flask.Response:
     matching = None
     with auth.reading() as session:
         times = queries.durations(session, run_page.items)
-        targets = [each.target.name for each in queries.targets(session)]
+        targets = target_choices.for_filters(session)
         counts = {
             name: queries.count_runs(session, MAX_COUNTED + 1, **_filters(_in_tab(filters, name, recent)))
             for name in COUNTED_TABS

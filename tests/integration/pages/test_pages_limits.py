@@ -95,3 +95,11 @@ def test_deleting_a_limit_names_its_tasks_and_keys(browser, client, register, vi
     page = browser.get("/limits?delete=crm").text
     assert ("sync-contacts" in page, "sales-app" in page, "unrelated" in page) == (True, True, False)
     assert "sales-app" not in viewer.get("/limits?delete=crm").text
+
+
+def test_the_page_of_a_task_marks_its_deleted_limit(browser, client, register):
+    client.put("/api/v1/limits/crm", json={"concurrency": 1})
+    page = f"/tasks/{register(limit='crm')['id']}"
+    assert "(deleted)" not in browser.get(page).text
+    client.delete("/api/v1/limits/crm")
+    assert "limit crm (deleted)" in browser.get(page).text

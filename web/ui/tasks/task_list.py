@@ -22,7 +22,7 @@ from web.access import auth
 from web.incoming import lists
 from web.schemas import ids as id_schemas
 from web.schemas.tasks import tasks as task_schemas
-from web.ui import form_values, rendering
+from web.ui import form_values, rendering, target_choices
 from web.ui.rendering import blp, page
 from web.ui.tasks import queue_choices, skips, wording
 
@@ -79,7 +79,7 @@ def all_tasks() -> flask.Response:
         health = queries.health(session, ids)
         counts = queries.bounded_health_counts(session, **filters_)
         blocked = _count_blocked(session, filters_, MAX_FOUND if chosen.get("cannot_run") else MAX_BLOCKED)
-        targets = [each.target.name for each in queries.targets(session)]
+        targets = target_choices.for_filters(session)
         is_new = not task_page.items and not queries.has_tasks(session)
         next_runs = _runs_after_skips(session, task_page.items)
         last_finished = []

@@ -15,7 +15,7 @@ from app.enums import WITHOUT_TASK, IncidentKind, Role, RunState, TaskState
 from app.models import Run, Task
 from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
-from app.runs import other_arguments
+from app.runs import limits, other_arguments
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks import skips as task_skips
@@ -70,7 +70,8 @@ def show_task(task_id: UUID) -> flask.Response:
         unsaved = _unsaved_repair(session, task, runs)
         history = queries.history(session, task_id, HISTORY)
         outages = [each for each in diagnosis.find_outages(session, now) if each.stops(task)]
-        lines = wording.settings(task, contacts.defaults(session))
+        deleted_limits = limits.unknown_names(session, {task.limit}) if task.limit else ()
+        lines = wording.settings(task, contacts.defaults(session), deleted_limits=deleted_limits)
         slow = durations.slow_tasks(session, now, task_id)
         earlier = chains.predecessors(session, task)
         coming = skips.coming(session, task, now, earlier)

@@ -4,7 +4,7 @@ import json
 import re
 import shlex
 import textwrap
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -176,7 +176,9 @@ def time_limit(task: TaskLike) -> timedelta:
     return task.timeout
 
 
-def settings(task: Task, default_contacts: Sequence[str], *, names_queue: bool = True) -> dict[str, Setting]:
+def settings(
+    task: Task, default_contacts: Sequence[str], *, names_queue: bool = True, deleted_limits: Collection[str] = ()
+) -> dict[str, Setting]:
     """Return the four lines of settings."""
     overlap = f"{OVERLAPS[task.overlap]} if still running. After an outage, {CATCHUPS[task.catchup_policy].lower()}"
     window = f", up to {filters.duration(task.catchup_window)} old" if task.catchup_window is not None else ""
@@ -191,7 +193,7 @@ def settings(task: Task, default_contacts: Sequence[str], *, names_queue: bool =
         "failure": Setting("If it fails", _failure(task)),
         "notify": _notify(task.notify, default_contacts),
         "overlap": Setting("Overlap, missed runs", f"{overlap}{window}.{expires}"),
-        "more": Setting("More", _more(task, names_queue=names_queue)),
+        "more": Setting("More", _more(task, deleted_limits, names_queue=names_queue)),
     }
 
 
@@ -256,11 +258,12 @@ def _contacts(notify: Mapping[str, Any] | None, default_contacts: Sequence[str])
     return Setting("Notify", f"{text} {reported}" if reported else text)
 
 
-def _more(task: TaskLike, *, names_queue: bool) -> str:
+def _more(task: TaskLike, deleted_limits: Collection[str], *, names_queue: bool) -> str:
     zone = rendering.zone().key
+    limit = f"limit {task.limit}" + " (deleted)" * (task.limit in deleted_limits)
     parts = [
         f"Queue {task.queue}, priority {task.priority}" if names_queue else f"Priority {task.priority}",
-        f"limit {task.limit}" if task.limit else "no limit",
+        limit if task.limit else "no limit",
         task.jitter and f"jitter up to {filters.duration(task.jitter)}",
         task.starts_at and f"from {filters.exact(task.starts_at, zone)}",
         f"until {filters.exact(task.ends_at, zone)}" if task.ends_at else "no end date",
