@@ -164,7 +164,7 @@ def test_call_a_function_offers_the_projects_own_python(page, client):
     page.goto("/tasks/new")
     page.get_by_text("Call a function").click()
     expect(page.get_by_label("Project folder")).to_be_hidden()
-    page.get_by_text("With the project's own Python").click()
+    page.get_by_text("Any function, as a command").click()
     expect(page.get_by_label("Target", exact=True)).to_be_hidden()
     page.get_by_label("Function", exact=True).fill("app.jobs:nightly")
     page.get_by_label("Project folder").fill("/srv/shop")

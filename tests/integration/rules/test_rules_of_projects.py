@@ -164,7 +164,7 @@ def test_a_mistyped_target_gets_a_suggestion(system, typed):
     assert "Did you mean shop/app.jobs:nightly?" in refusal(system, typed)
 
 
-def test_a_task_of_a_project_is_healthy_until_its_pattern_is_removed(system, configure, folder):
+def test_a_task_of_a_project_is_healthy_until_its_pattern_is_removed(system, punctual, configure, folder):
     task = system.create(target="shop/app.jobs:echo", schedule={"type": "cron", "expression": "@yearly"})
     system.run_for(20)
     shown = system.get(f"/tasks/{task['id']}")
@@ -173,6 +173,7 @@ def test_a_task_of_a_project_is_healthy_until_its_pattern_is_removed(system, con
     system.run_for(60)
     [obstacle] = system.get(f"/tasks/{task['id']}")["health"]["obstacles"]
     assert "projects set shop" in obstacle["remedy"]
+    assert f"warning: {obstacle['message']}" in punctual("tasks", "run", task["id"]).stderr
 
 
 def test_a_task_file_finds_the_target_of_a_pattern(system, punctual, tmp_path):

@@ -117,7 +117,9 @@ def test_the_task_that_uses_most_loses_its_oldest_output(configure):
 def test_the_page_of_a_run_links_to_the_whole_output(browser, visitor, run):
     execute(run, lambda: print(TEXT, end=""))
     address = f"/runs/{run.run}/output?attempt=1"
-    assert f'href="{address}">Show all' in browser.get(f"/runs/{run.run}").text
+    page = browser.get(f"/runs/{run.run}").text
+    assert page.count(f'href="{address}">Show all') == page.count(f'href="{address}&amp;download=1"') == 2
+    assert "data-download" not in page  # that button saves only the page's text
     assert visitor("viewer").get(address).text == TEXT
     disposition = browser.get(f"{address}&download=1").headers["Content-Disposition"]
     assert disposition == f"attachment; filename=run-{run.run.hex[:8]}-1.log"

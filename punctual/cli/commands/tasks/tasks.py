@@ -297,7 +297,7 @@ def run(console: Console, /, task: str, wait: float | None, *, follow: bool, **o
         options = command_options.merged(options, console.api.get_task(task))
     run_ = console.api.run_task(task, options["args"], options["kwargs"])
     run_actions.print_effects(console, run_)
-    _warn_of_missing_cause(console, run_["task_id"])
+    _warn_of_problems(console, run_["task_id"])
     if wait is None and not follow:
         console.one(run_, partial(run_views.queued, "Started run"))
         return
@@ -309,9 +309,12 @@ def run(console: Console, /, task: str, wait: float | None, *, follow: bool, **o
         runs.print_outcome(console, run_["id"], wait or 0, run_views.outcome)
 
 
-def _warn_of_missing_cause(console: Console, task_id: str) -> None:
+def _warn_of_problems(console: Console, task_id: str) -> None:
     with suppress(PunctualError):  # the run has started, so a failed exit could make a script start another one
-        schedule = console.api.get(f"/tasks/{task_id}")["schedule"]
+        task = console.api.get(f"/tasks/{task_id}")
+        for obstacle in (task.get("health") or {}).get("obstacles", ()):
+            console.say(f"warning: {obstacle['message']} {obstacle['remedy']}")
+        schedule = task["schedule"]
         if schedule_types.of(schedule).has_upstream:
             console.say(
                 f"warning: This run gets no result of {output.cell(schedule['task'])}, and fails if it needs one."
