@@ -263,3 +263,22 @@ def test_a_function_of_a_project_is_an_ordinary_target(client, browser, edit):
 def test_a_second_click_on_delete_ends_on_the_calendar_list(client, send):
     client.put("/api/v1/calendars/office", json={})
     assert [send("/calendars/office/delete", once="1").location for _ in range(2)] == ["/calendars"] * 2
+
+
+@pytest.mark.parametrize(
+    ("texts", "problem"),
+    [({}, "This requires a calendar"), ({"calendar": "office", "working_day": "3"}, "This is never a closed day")],
+)
+def test_a_choice_for_closed_days_without_an_effect_is_refused(client, register, edit, texts, problem):
+    client.put("/api/v1/calendars/office", json={})
+    task = register(schedule={"type": "cron", "expression": "0 9 1 * *"})
+    _, save = edit(f"/tasks/{task['id']}/edit")
+    assert problem in save(on_closed="next", **texts).text
+
+
+def test_removing_a_calendar_removes_its_choice_for_closed_days(client, register, edit):
+    client.put("/api/v1/calendars/office", json={})
+    task = register(schedule={"type": "cron", "expression": "0 9 1 * *", "calendar": "office", "on_closed": "next"})
+    _, save = edit(f"/tasks/{task['id']}/edit")
+    assert save(calendar="").status_code == 303
+    assert "on_closed" not in client.get(f"/api/v1/tasks/{task['id']}").json["schedule"]

@@ -69,7 +69,11 @@ def _calendar(form: TaskInputs) -> dict[str, Any]:
     """Return None for no calendar, because a change keeps the fields that it omits."""
     name = form.text("calendar") or None
     working_day = parse_number(form.text("working_day").replace("\u2212", "-"), None)
-    on_closed = form.text("on_closed") if name and working_day is None else None
+    on_closed: str | None = form.text("on_closed")
+    stored = form.task.schedule.get("on_closed") if form.task else None
+    # a new choice without an effect stays, so that the schema rejects it
+    if (name is None or working_day is not None) and on_closed in {"", "skip", stored}:
+        on_closed = None
     return {"calendar": name, "on_closed": on_closed, "working_day": working_day}
 
 
