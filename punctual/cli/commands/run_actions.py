@@ -127,8 +127,10 @@ def _apply_to_all(console: Console, action: str, body: Json, options: Json) -> N
         raise CliError(f"The task {task!r} has no {NOUNS[action]}.")
     if not options["yes"]:
         if not task or preview["runs"] > 1:  # otherwise the name means exactly one run
-            question = f"{action.capitalize()} {wording.count(preview['runs'], NOUNS[action])}?"
-            click.confirm(question, abort=True, err=True)
+            number = wording.count(preview["runs"], NOUNS[action])
+            if preview["more"]:  # the limit applies to each shard, so the action may exceed the count
+                number = f"more than {number}"
+            click.confirm(f"{action.capitalize()} {number}?", abort=True, err=True)
         body = body | {"as_of": preview["as_of"]}
     result = console.api.post(path, body)
     print_effects(console, result)

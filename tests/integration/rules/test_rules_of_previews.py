@@ -8,6 +8,7 @@ from support import obstacles
 from support.browsing import Tags
 
 from app.broker.celery_app import celery_app
+from app.bulk_runs import cancellations
 from app.tasks import bulk
 
 TARGET = "previews.load"
@@ -200,3 +201,14 @@ def test_a_form_that_is_sent_again_does_not_undo_a_later_change(system, look):
     system.post(f"{address}/resume")
     assert press(f"{address}/pause").location == first.location
     assert task_states(system, [task]) == ["active"]
+
+
+@thorough
+@pytest.mark.parametrize("shard_count", [2])
+def test_the_command_line_does_not_ask_about_its_limit_as_if_it_were_the_total(system, punctual, monkeypatch):
+    monkeypatch.setattr(cancellations, "MAX_RUNS", 2)
+    for shard in (0, 0, 1, 1):
+        wait_for_retry(system, shard)
+    result = punctual("runs", "cancel", "--state", "retrying", stdin="y\n")
+    assert result.stdout.endswith("cancelled: 4\n")
+    assert "Cancel more than 2 open runs?" in result.stderr
