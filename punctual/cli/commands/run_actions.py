@@ -131,7 +131,8 @@ def _apply_to_all(console: Console, action: str, body: Json, options: Json) -> N
             if preview["more"]:  # the limit applies to each shard, so the action may exceed the count
                 number = f"more than {number}"
             click.confirm(f"{action.capitalize()} {number}?", abort=True, err=True)
-        body = body | {"as_of": preview["as_of"]}
+        if "as_of" in preview:  # a server of 0.9.0 has none
+            body = body | {"as_of": preview["as_of"]}
     result = console.api.post(path, body)
     print_effects(console, result)
     if console.as_json:

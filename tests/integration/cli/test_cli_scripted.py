@@ -296,3 +296,13 @@ def test_after_a_line_with_a_unicode_separator_the_output_continues_at_the_right
     assert result.stdout == "a\\u2028b\n"
     sent = result.script.of(f"/runs/{RUN}/output")
     assert [request["query"]["after"] for request in sent] == ["0", str(len(line.encode()))]
+
+
+@pytest.mark.parametrize(("noun", "action", "state"), [("runs", "retry", "failed"), ("tasks", "pause", "active")])
+def test_a_confirmed_action_works_with_a_server_of_the_previous_release(punctual, monkeypatch, noun, action, state):
+    monkeypatch.setattr("click.confirm", lambda *_, **__: True)
+    done = {noun: 2, "more": False}
+    answers = {f"POST /{noun}/bulk/{action}": [done | {"total": 2, "items": []}, done]}
+    result = punctual(answers, noun, action, "--state", state)
+    assert result.stdout.endswith("d: 2\n")
+    assert "as_of" not in str(result.script.requests)

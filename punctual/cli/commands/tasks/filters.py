@@ -135,7 +135,7 @@ def _confirm(console: Console, action: str, filters: Json) -> Json:
     values = {name: value if isinstance(value, tuple) else (value,) for name, value in filters.items()}
     matching = ", ".join(f"{name}={value}" for name in values for value in values[name])
     click.confirm(f"{action} every task with {matching} ({preview['total']:,} now)?", abort=True, err=True)
-    return {"as_of": preview["as_of"]}
+    return {"as_of": preview["as_of"]} if "as_of" in preview else {}  # a server of 0.9.0 has none
 
 
 def _note_rest(console: Console, action: str, filters: Json) -> None:
