@@ -140,12 +140,9 @@ def _name_machines(findings: list[Obstacle], offers: Sequence[Offer]) -> list[Ob
 
 
 def project_advice(target: str) -> str:
-    """Return how to allow a project's target. An administrator may paste the command, so its texts are checked."""
-    project, _, function = target.partition("/")
-    if not project_targets.FUNCTION.fullmatch(function):
-        function = "MODULE:NAME"
-    hint = settings.command_hint(f"projects set {project} --dir FOLDER --allow {function}")
-    return f"A project must allow it. {hint} Repeat the other options of an existing project."
+    """Return how to allow a project's target. It names no function, because an administrator may paste the command."""
+    hint = settings.command_hint(f"projects set {target.partition('/')[0]} --allow PATTERN …")
+    return f"A project must allow it. {hint} That replaces the project, so repeat its other options."
 
 
 def _missing_target(call: Call, offers: Sequence[Offer]) -> Obstacle:

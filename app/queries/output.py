@@ -79,6 +79,8 @@ class Output:
         all_lines: list[Line] = []
         unfinished: dict[str, Line] = {}
         for piece in self.pieces:
+            if piece.missing:  # the text after a gap continues another line
+                unfinished.clear()
             for text in piece.text.splitlines(keepends=True):
                 line = unfinished.pop(piece.stream, None)
                 if line is None:

@@ -38,13 +38,26 @@ def set_project(data: Path, name: str, text: str) -> int:
         raise StartError(f"--{str(exc).removeprefix(f'{setting}: ')}. Nothing was changed") from None
     steps.check_environment(data, [setting])
     problems = _try(project, {**settings_file.read(data), **(steps.environment(data) or os.environ)})
+    earlier = settings_file.read(data).get(setting)
     value = project.model_dump_json(exclude_defaults=True)
     config.save(data, lambda stored: config.replacing(stored, {setting: value}))
     print(f"Saved {name} in {settings_file.path(data)}, with {project.python} in {project.dir}.")
     print(f"Tasks can use {', '.join(f'{name}/{pattern}' for pattern in project.allow)}.")
-    for problem in dict.fromkeys(filter(None, problems)):
+    for problem in dict.fromkeys(filter(None, [_describe_losses(name, earlier, project), *problems])):
         supervisor.print_event("warning:", problem)
     return int(steps.reload(data) is control.Outcome.FAILED)
+
+
+def _describe_losses(name: str, earlier_text: str | None, project: Project) -> str | None:
+    """Name the options that a replaced project had, because a user may have meant to add to them."""
+    try:
+        earlier = project_settings.parse(name, earlier_text or "")
+    except ValueError:
+        return None
+    options = [["--allow", pattern] for pattern in earlier.allow if pattern not in project.allow]
+    if earlier.env_file and not project.env_file:
+        options.append(["--env-file", earlier.env_file])
+    return f"{name} no longer has {' '.join(map(shlex.join, options))}." if options else None
 
 
 def _with_relative_paths(project: Project) -> Project:
@@ -99,5 +112,7 @@ def _names(typed: str) -> tuple[str, str]:
     """Return the name of a project, and that of its setting."""
     name = typed.lower()
     if not re.fullmatch(project_targets.PROJECT, name) or f"_{name}".endswith("_file"):
-        raise StartError("a project's name is a letter, then letters, digits or _, and must not end with _file")
+        rule = "a project's name is a letter, then letters, digits or _, and must not end with _file"
+        plain = name.replace("-", "_")
+        raise StartError(f"{rule}. Write {plain}" if plain != name and plain.isidentifier() else rule)
     return name, project_settings.PREFIX + name.upper()

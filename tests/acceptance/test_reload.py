@@ -682,4 +682,6 @@ def test_a_project_runs_with_commands_off_and_a_check_finds_the_deploy_that_brea
     for task in tasks:
         shared.api.delete(f"/tasks/{task['id']}")
     shared.set(PUNCTUAL_SHELL=None)
+    output = cli("set", "shop", "--allow", "shop_jobs:*", "--python", sys.executable, cwd=link)[1]
+    assert "warning: shop no longer has --allow 'shop_job:*' --env-file .env." in output
     assert cli("unset", "shop")[0] == 0

@@ -17,6 +17,9 @@ MAX_SEARCHES = 20
 DISTINCTIVE_LENGTH = 8
 """Shorter function names, such as `run`, occur in unrelated modules."""
 
+MIN_SPELLING = 0.75
+"""How similar a mistyped function or module must be."""
+
 MIN_SIMILARITY = 0.6
 """How similar the whole names must be if the name of the function is not distinctive."""
 
@@ -37,7 +40,7 @@ class Finder:
         """Compare the functions first, because a long common module would make all its functions similar."""
         function = _function(typed)
         scores = self._complete_patterns(typed)
-        for spelling in difflib.get_close_matches(function, self._by_spelling, cutoff=0.75):
+        for spelling in difflib.get_close_matches(function, self._by_spelling, cutoff=MIN_SPELLING):
             for name in filter(project_targets.patterns_for, self._by_spelling[spelling]):
                 score = difflib.SequenceMatcher(None, typed.lower(), name.lower()).ratio()
                 lacks_module = function == typed.lower() or spelling == name.lower()
@@ -52,8 +55,11 @@ class Finder:
         for pattern in self._by_spelling.get("*", ()):
             name, place = pattern.replace("*", function), pattern.removesuffix(":*")
             typed_place = typed[: -len(function) - 1].lower()
+            # only the module is compared if the project is missing, or is that of the pattern
+            if "/" not in typed_place or typed_place.partition("/")[0] == place.partition("/")[0]:
+                typed_place, place = typed_place.rpartition("/")[2], place.rpartition("/")[2]
             score = difflib.SequenceMatcher(None, typed_place, place.lower()).ratio()
-            if score >= MIN_SIMILARITY and project_targets.find_pattern(name, [pattern]):
+            if score >= MIN_SPELLING and project_targets.find_pattern(name, [pattern]):
                 scores[name] = (True, score)
         return scores
 

@@ -1,5 +1,6 @@
 """Sets up Django as the project's `manage.py` does, and calls management commands."""
 
+import re
 import runpy
 import sys
 from collections.abc import Mapping, Sequence
@@ -11,6 +12,9 @@ from typing import Any, NoReturn
 
 from punctual.exceptions import PermanentFailure
 from punctual.execution import project_targets
+
+_OF_DJANGO = re.compile(rb"^[^#\n]*(?:(?:from|import) django\b|DJANGO_SETTINGS_MODULE)", re.MULTILINE)
+"""Projects of other frameworks have a `manage.py` too, which must not be executed."""
 
 _has_read: list[Path] = []
 
@@ -26,7 +30,7 @@ class _Reached(BaseException):
 def read_manage_py(function: str) -> None:
     """Execute `manage.py` up to its command, because it may choose the settings, extend `sys.path` or load a file."""
     script = Path(project_targets.MANAGE).absolute()
-    if _has_read or not script.is_file() or b"django" not in script.read_bytes().lower():  # Flask projects have one too
+    if _has_read or not script.is_file() or not _OF_DJANGO.search(script.read_bytes()):
         return
     utility = import_module("django.core.management").ManagementUtility
     execute, argv, command = utility.execute, sys.argv[:], project_targets.command_of(function)

@@ -164,6 +164,12 @@ def test_a_mistyped_target_gets_a_suggestion(system, typed):
     assert "Did you mean shop/app.jobs:nightly?" in refusal(system, typed)
 
 
+def test_another_module_gets_no_suggestion_and_no_command_to_paste(system):
+    message = refusal(system, "shop/os:system")
+    assert "Did you mean" not in message
+    assert "--allow os:system" not in message
+
+
 def test_a_task_of_a_project_is_healthy_until_its_pattern_is_removed(system, punctual, configure, folder):
     task = system.create(target="shop/app.jobs:echo", schedule={"type": "cron", "expression": "@yearly"})
     system.run_for(20)
@@ -222,7 +228,7 @@ def test_django_is_set_up_with_the_settings_of_manage_py(system):
 
 
 def test_the_manage_py_of_another_framework_is_not_executed(system, folder):
-    (folder / "manage.py").write_text("raise SystemExit('started the site')")
+    (folder / "manage.py").write_text("# not from django\nraise SystemExit('started the site')")
     assert run_of(system, "shop/app.jobs:cached")["result"] == "cached"
     assert "no manage.py of Django" in run_of(system, "shop/manage.py:greet")["error"]["message"]
 

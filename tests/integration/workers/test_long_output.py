@@ -2,6 +2,7 @@
 
 import multiprocessing
 import os
+import re
 import signal
 import sys
 import time
@@ -119,6 +120,7 @@ def test_the_page_of_a_run_links_to_the_whole_output(browser, visitor, run):
     address = f"/runs/{run.run}/output?attempt=1"
     page = browser.get(f"/runs/{run.run}").text
     assert page.count(f'href="{address}">Show all') == page.count(f'href="{address}&amp;download=1"') == 2
+    assert all(len(line) <= len("49999 é") for line in re.findall("<code>([\\d é]*)</code>", page))
     assert "data-download" not in page  # that button saves only the page's text
     assert visitor("viewer").get(address).text == TEXT
     disposition = browser.get(f"{address}&download=1").headers["Content-Disposition"]
