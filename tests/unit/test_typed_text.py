@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from app.arguments import variables
 from punctual.celery.reporting import capture
 from punctual.cli import param_types
 from punctual.cli.importers import crontab
 from punctual.execution import results
 from punctual.text import durations
-from workers.targets import shell
 
 
 @pytest.mark.parametrize(
@@ -49,9 +49,8 @@ def test_a_result_with_nan_stays_an_object():
     assert results.encode({"rows": 0, "mean": float("nan")}) == '{"rows": 0, "mean": "nan"}'
 
 
-def test_a_program_gets_the_login_name(monkeypatch):
-    monkeypatch.setenv("LOGNAME", "worker")
-    assert shell._environment({})["LOGNAME"] == "worker"
+def test_a_program_gets_the_login_name():
+    assert variables.of_command(None, {"LOGNAME": "worker"})["LOGNAME"] == "worker"
 
 
 def test_bytes_that_an_app_prints_become_text():

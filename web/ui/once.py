@@ -27,8 +27,8 @@ def act(step: Callable[[], Any], subject: str = "") -> Any:
     with auth.transaction() as session:
         if not form.get(FIELD) or actor is None:
             return step()
-        # the content is a part of the key, because the buttons of a page share one form
-        content = [actor.id, flask.request.full_path, subject, form.to_dict(flat=False)]
+        # the content is a part of the key, because the buttons of a page share one form. The token may be renewed
+        content = [actor.id, flask.request.full_path, subject, form.to_dict(flat=False) | {"csrf_token": []}]
         request = idempotency.Request(route="pages", key="", content=content)
         return idempotency.respond_once(session, db.now(session), replace(request, key=request.digest), step, wait=True)
 

@@ -12,7 +12,7 @@ def test_the_command_line_filters_by_queue_and_keeps_its_columns(punctual, regis
     register(name="central")
     register(name="remote", queue="web2")
     heading, row = punctual("tasks", "list", "--queue", "web2").stdout.splitlines()
-    assert heading.split() == ["ID", "NAME", "STATE", "TARGET", "SCHEDULE", "NEXT", "RUN"]
+    assert heading.split() == ["ID", "NAME", "STATE", "TARGET", "SCHEDULE", "NEXT", "RUN", "HEALTH"]
     assert row.split()[1] == "remote"
 
 
