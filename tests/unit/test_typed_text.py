@@ -11,6 +11,7 @@ from punctual.cli import param_types
 from punctual.cli.importers import crontab
 from punctual.execution import results
 from punctual.text import durations
+from workers.targets import shell
 
 
 @pytest.mark.parametrize(
