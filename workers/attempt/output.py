@@ -24,7 +24,7 @@ from app.runs.output import Part, Row
 from app.secret_search.stream import MaskedStream
 from app.telemetry import logs
 from punctual.execution import log_copy, log_handlers
-from punctual.execution.output import MAX_LINE_LENGTH, NOTE, REMARK, Parts, ProcessMemory, clean, last_state
+from punctual.execution.output import MAX_LINE_LENGTH, MAX_WHOLE, NOTE, REMARK, Parts, ProcessMemory, clean, last_state
 from workers.attempt import replaced_handlers
 from workers.attempt.log_streams import MaskedWriter
 from workers.attempt.output_memory import SharedMemory, own_page
@@ -178,6 +178,12 @@ def skip(stream: str, size: int) -> None:
     """Leave out so many bytes of the current run's output."""
     if current := _current.get():
         current.skip(stream, size)
+
+
+def is_full() -> bool:
+    """Return whether the current run's output has reached the size that is kept without a gap."""
+    current = _current.get()
+    return current is None or (current.parts is not None and current.parts.size >= MAX_WHOLE)
 
 
 def warn(message: str) -> None:

@@ -16,8 +16,8 @@ from typing import NamedTuple, Protocol
 
 from punctual.execution.output import MAX_WHOLE
 
-WHOLE = MAX_WHOLE * 5 // 4
-"""Bytes at the start of which none is dropped. That is more than is stored, because colours and marks are removed."""
+WHOLE = 5 * MAX_WHOLE
+"""Bytes at the start of which none is dropped until the output is full. Colours and progress bars are not stored."""
 
 MAX_READY = 64
 """Steps that may wait for their turn. Above that, the program's pipes are not read, so that its memory is bounded."""
@@ -66,8 +66,12 @@ class _Held:
 class Backlog:
     """The output of one program. Its streams keep their order. Call `finish` at the end."""
 
-    def __init__(self, margin: int = 0) -> None:
-        """`margin` is the number of bytes after a gap that a sink may drop."""
+    def __init__(self, margin: int = 0, is_full: Callable[[], bool] = lambda: False) -> None:
+        """`margin` is the number of bytes after a gap that a sink may drop.
+
+        `is_full` returns whether the stored output has reached MAX_WHOLE.
+        """
+        self.is_full = is_full
         self.kept_end = KEPT + margin
         self.numbers = itertools.count()
         self.received: dict[Sink, int] = defaultdict(int)
@@ -83,6 +87,8 @@ class Backlog:
         self.received[sink] += len(data)
         if self.timer is None and not self.ready and time.monotonic() > self.renew_at:
             self.allowance, self.renew_at = max(self.allowance, ALLOWANCE), time.monotonic() + INTERVAL
+        if self.allowance > ALLOWANCE and self.is_full():
+            self.allowance = ALLOWANCE
         if self.allowance > 0:
             self.allowance -= len(data)
             is_waiting = bool(self.ready)

@@ -102,7 +102,7 @@ async def execute(
     accepted: Collection[int] = (0,),
 ) -> Ending:
     """Run a program. `accepted` has the exit codes that are no failure. Raise OSError if it cannot start."""
-    backlog, waits = Backlog(margin=2 * secrets.searches().output.max_length), []
+    backlog, waits = Backlog(margin=2 * secrets.searches().output.max_length, is_full=run_output.is_full), []
     readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
     deadline = run_context.deadline.get() - TIMEOUT_MARGIN
 

@@ -18,6 +18,7 @@ from app.runs import long_output
 from app.telemetry import logs
 from punctual.execution.output import MAX_WHOLE
 from workers.attempt import output
+from workers.targets import shell
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -126,3 +127,10 @@ def test_the_page_of_a_run_links_to_the_whole_output(browser, visitor, run):
     disposition = browser.get(f"{address}&download=1").headers["Content-Disposition"]
     assert disposition == f"attachment; filename=run-{run.run.hex[:8]}-1.log"
     assert visitor("viewer", labels={"team": "other"}).get(address).status_code == 404
+
+
+def test_colours_do_not_count_towards_the_limit_of_a_command(client, run):
+    code = r"print(('\x1b[38;5;208m\x1b[0m' * 100 + 'a line of the export ' * 10 + '\n') * 12_000, end='')"
+    execute(run, lambda: shell.run([sys.executable, "-c", code]))
+    text = read(client, run)
+    assert ("left out" in text, text.count("\n")) == (False, 12_000)
