@@ -22,8 +22,11 @@ PARTS = PROGRESS + 1
 MAX_WHOLE = 10 * 10**6
 """Bytes at the start of an output that are kept without a gap."""
 
-GAP = re.compile(r"… (\d+) bytes left out(?:: [^…]+)? …")
-"""The line that replaces missing text. Neither it nor the line break before it has a position in the output."""
+GAP = re.compile(r"… (\d+) bytes left out: [^…]+ …")
+"""The line that replaces missing text. Neither it nor the line break before it has a position in the output.
+
+The reason distinguishes it from the line in an excerpt, which a job may print.
+"""
 
 MAX_LINE_LENGTH = 8 * 1024
 """Characters after which a line is stored although it has not ended."""

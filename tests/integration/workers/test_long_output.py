@@ -16,6 +16,7 @@ from app import db, models
 from app.messages import RunReference
 from app.runs import long_output
 from app.telemetry import logs
+from punctual.client import Client
 from punctual.execution.output import MAX_WHOLE
 from workers.attempt import output
 from workers.targets import shell
@@ -134,3 +135,12 @@ def test_colours_do_not_count_towards_the_limit_of_a_command(client, run):
     execute(run, lambda: shell.run([sys.executable, "-c", code]))
     text = read(client, run)
     assert ("left out" in text, text.count("\n")) == (False, 12_000)
+
+
+def test_a_client_continues_after_a_printed_excerpt_at_the_right_byte(client, run, monkeypatch):
+    text = "1\n… 5 bytes left out …\n9\n"  # as in the result of a command
+    execute(run, lambda: print(text, end=""))
+    states, follower = iter(["running", "succeeded"]), Client("http://127.0.0.1", "key")
+    monkeypatch.setattr(follower, "get_run", lambda _: {"attempt": 1, "state": next(states)})
+    monkeypatch.setattr(follower, "lines", lambda _, query: read(client, run, after=query["after"]).splitlines())
+    assert list(follower.output(str(run.run), follow=True)) == text.splitlines()
