@@ -395,7 +395,7 @@ def test_a_loud_command_keeps_the_start_and_the_end_of_its_output(stack):
     script = "echo first; yes loud | head -c 2000000000; echo last; echo why >&2"
     run = ended(stack, stack.create(target="shell.run", args=[["sh", "-c", script]], schedule={"type": "now"}))
     text = stack.api.get(f"/runs/{run['id']}/output").text
-    kept, omitted = re.subn(r"\n… (\d+) bytes left out …\n", "", text)[0], re.findall(r"… (\d+) bytes", text)
+    kept, omitted = re.sub(r"\n… \d+ bytes left out: .+ …\n", "", text), re.findall(r"… (\d+) bytes", text)
     assert (text[:11], text.split()[-2:]) == ("first\nloud\n", ["last", "why"])
     assert len(kept) + sum(map(int, omitted)) == 2_000_000_000 + len("first\nlast\nwhy\n")
     assert (run["result"]["stdout"][-10:], run["result"]["stderr"]) == ("loud\nlast\n", "why\n")

@@ -547,3 +547,32 @@ def test_a_process_that_changes_tasks_can_unlink_a_follower(databases, user):
         "print('unlinked')"
     )
     assert run(sys.executable, "-c", code, DATABASE_URL=databases[user]).splitlines()[-1] == "unlinked"
+
+
+LONG_OUTPUT_IMPORTS = """
+import os
+from datetime import timedelta
+from uuid import UUID
+from app import db
+from app.messages import RunReference
+from app.runs import long_output
+with db.transaction() as session:
+    now, key = db.now(session), UUID(int=1)
+"""
+
+STORING_OUTPUT = """
+    reference, content = RunReference(task=key, run=key, slot=now, attempt=1), os.urandom(600_000)
+    long_output.store(session, [long_output.Stretch(reference, start, 1, content) for start in (1, 2, 2)])
+"""
+
+DELETING_OUTPUT = """
+    print(long_output.delete_excess(session), long_output.delete_old(session, now + timedelta(days=15)))
+"""
+
+
+def test_a_worker_can_store_long_output_and_a_beat_can_delete_it(separate_databases):
+    run(sys.executable, "-c", LONG_OUTPUT_IMPORTS + STORING_OUTPUT, DATABASE_URL=separate_databases["worker"])
+    with connect(separate_databases["web"]) as server:
+        assert server.execute("SELECT count(content) FROM long_output").fetchone() == (2,)
+    env = {"DATABASE_URL": separate_databases["beat"], "PUNCTUAL_OUTPUT_MB": "1"}
+    assert run(sys.executable, "-c", LONG_OUTPUT_IMPORTS + DELETING_OUTPUT, **env).splitlines()[-1] == "1 1"
