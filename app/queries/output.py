@@ -111,7 +111,7 @@ class Output:
         texts, end = [], after
         for start, data in sorted([*stretches, *ends, *(middle or ())], key=itemgetter(0)):
             if start > end:
-                reason = "over the limit of 10 MB" if end >= MAX_WHOLE else "not stored any more"
+                reason = "over the limit of 10 MB" if end >= MAX_WHOLE else "not stored"
                 texts.append(_describe_gap(start - end, None if middle is None else reason))
             texts.append(data[max(end - start, 0) :].decode(errors="ignore"))
             end = max(end, start + len(data))
@@ -126,7 +126,7 @@ def whole_text(session: Session, run: Run, attempt: int, after: int = 0) -> tupl
 
 
 def _describe_gap(size: int, reason: str | None = None) -> str:
-    """Return the line that `punctual.execution.output.GAP` matches."""
+    """Return the line for a gap. With a reason, `punctual.execution.output.GAP` matches it."""
     return f"\n… {size} bytes left out{f': {reason}' if reason else ''} …\n"
 
 

@@ -75,11 +75,12 @@ def test_each_way_to_change_a_task_warns_of_its_schedule_and_of_contacts_lost_by
 
 
 def test_warnings_are_no_difference_for_a_check(save):
-    doubtful = {"schedule": cron("0 9 31 * *"), "queue": "unserved"}
+    doubtful = {"schedule": cron("0 9 31 * *"), "target": "http.request", "args": []}
+    doubtful["kwargs"] = {"url": "https://example.com/{{caused_by.result}}"}
     add_node("worker", "celery@other", processes=1)
     assert "Day 31" in save("apply FILE --owner hr", **doubtful)
     repeated = save("apply FILE --owner hr --check", **doubtful)
-    assert ("Day 31" in repeated, "unserved" in repeated) == (False, True)
+    assert ("Day 31" in repeated, "each run will fail" in repeated) == (False, True)
 
 
 def test_an_earlier_version_names_the_contacts_that_it_lacks(punctual, save):

@@ -104,6 +104,7 @@ def test_a_picker_asks_for_a_time_if_it_cannot_show_the_cron_lines(page, client,
     task = register(schedule=WEEKDAYS | {"also": ["0 10 * * SAT"]})
     page.goto(f"/tasks/{task['id']}/edit")
     choose(page, "Daily or weekly")
+    expect(page.get_by_text("cannot show the earlier times")).to_be_visible()
     page.get_by_role("button", name="Save").click()
     expect(page.locator("#time-problem")).to_contain_text("Must be a time of day")
     choose(page, "Cron")

@@ -100,7 +100,7 @@ def test_the_middle_is_deleted_after_14_days_and_the_output_says_so(client, run)
         now = db.now(session)
         assert not long_output.delete_old(session, now + timedelta(days=13, hours=23))
         assert long_output.delete_old(session, now + timedelta(days=14, hours=1))
-    assert " bytes left out: not stored any more …" in read(client, run)
+    assert " bytes left out: not stored …" in read(client, run)
 
 
 def test_the_task_that_uses_most_loses_its_oldest_output(configure):

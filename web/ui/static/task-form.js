@@ -131,6 +131,11 @@ function writeTimes(form, kind, {time, days, monthDay, start}) {
   const [, hours, minutes = "00"] = time.trim().match(/^(\d\d?)(?:[:.](\d\d))?$/) ?? [];
   if (kind === "weekly" || kind === "monthly") {
     form.elements.time.value = time;
+    form.querySelector(".unfit")?.remove();
+    if (!time) {
+      const textContent = "This kind cannot show the earlier times. Enter a new time, or go back to keep them.";
+      form.elements.time.parentElement.append(Object.assign(document.createElement("small"), {className: "unfit", textContent}));
+    }
     if (days) form.elements.days.forEach((box) => { box.checked = days.includes(box.value); });
     if (monthDay) form.elements.month_day.value = monthDay;
   } else if (kind === "cron") {
@@ -152,6 +157,7 @@ function watchKind(form) {
   let times = kinds.includes(source) ? readTimes(form, source) : null;
   form.addEventListener("input", ({target}) => {
     const kind = form.elements.kind.value;
+    if (target.name === "time") form.querySelector(".unfit")?.remove();
     if (fields.includes(target.name) && kinds.includes(kind)) [source, times] = [kind, readTimes(form, kind)];
     const isFilledIn = kind === source && kind !== "weekly" && kind !== "monthly";  // these two share a field
     if (target.name === "kind" && times && !isFilledIn && [...kinds, "interval"].includes(kind)) writeTimes(form, kind, times);
