@@ -73,7 +73,7 @@ def permitted_load(cores: float, load: float) -> float:
 
 
 def resource_name(line: LineKey) -> str:
-    """Return what the runs of a line compete for. The functions of projects are programs, like commands."""
+    """Return the resource of a line. The functions of projects share that of commands."""
     return line.resource or (COMMAND if project_targets.split(line.target) else line.target)
 
 

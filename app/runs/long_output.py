@@ -37,7 +37,7 @@ class Stretch(NamedTuple):
 
     @property
     def key(self) -> tuple[UUID, int, int]:
-        """Negative at its end, so that it differs from the key of every part."""
+        """Its last number is negative, so that it differs from the key of every part."""
         return self.reference.run, self.reference.attempt, -self.start
 
 

@@ -17,7 +17,7 @@ from typing import NamedTuple, Protocol
 from punctual.execution.output import MAX_WHOLE
 
 WHOLE = 5 * MAX_WHOLE
-"""Bytes at the start of which none is dropped until the output is full. Colours and progress bars are not stored."""
+"""Bytes that are processed without a gap, unless the output is full. Colours and progress bars are not stored."""
 
 MAX_READY = 64
 """Steps that may wait for their turn. Above that, the program's pipes are not read, so that its memory is bounded."""

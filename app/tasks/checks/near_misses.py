@@ -42,7 +42,7 @@ def of_run(session: Session, run: Run) -> Started:
 def of_tasks(session: Session, tasks: Sequence[Task], unchanged: Container[str | None] = ()) -> list[Saved]:
     """Return each task with its warnings.
 
-    The tasks with an `unchanged` name get only those that time, workers, contacts or other tasks can cause.
+    A task with an `unchanged` name gets only the warnings that time, workers, contacts or other tasks can cause.
     """
     findings = inspection.of_tasks(session, tasks)
     targets = shards.find_targets(session, {task.target for task in tasks})

@@ -148,7 +148,7 @@ def projects(console: Console, /, data: str | None) -> None:
     metavar="PATTERN",
     multiple=True,
     required=True,
-    help="What every editor may call: MODULE:NAME, MODULE:* or manage.py:COMMAND. Can be repeated.",
+    help="Functions that every editor may call: MODULE:NAME, MODULE:* or manage.py:COMMAND. Can be repeated.",
 )
 def set_project(name: str, data: str | None, folder: str, patterns: tuple[str, ...], **paths: str | None) -> None:
     """Store a project for the server on this machine, and reload the server.
