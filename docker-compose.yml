@@ -59,7 +59,7 @@ services:
     command: celery -A workers.main:celery_app worker
     stop_grace_period: 60s  # lets running tasks finish
     env_file:
-      - {path: secrets.env, required: false}  # PUNCTUAL_SECRET_NAME, see docs/guides/secrets.md
+      - {path: secrets.env, required: false}  # PUNCTUAL_SECRET_NAME and PUNCTUAL_PROJECT_NAME
       - {path: channels.env, required: false}
     healthcheck: *ready
 
