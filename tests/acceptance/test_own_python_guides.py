@@ -82,6 +82,9 @@ def test_the_guides_work_in_a_project_with_a_package_app_and_an_old_sqlalchemy(r
 
     reader.follow(heading + with_client)
     assert_an_editor_cannot_reach_the_data_folder(reader)
+    with punctual.Client(*access(reader)) as admin:
+        for task in list(admin.tasks()):  # the next guide replaces their module
+            admin.delete_task(task["id"])
     reader.follow(own_python)
     reader.type("punctual apply tasks.yaml --owner shop", "1 created, 0 updated, 0 unchanged\n…")
     reader.type("punctual tasks run weekly --follow", "Exporting us\n…")
@@ -89,15 +92,19 @@ def test_the_guides_work_in_a_project_with_a_package_app_and_an_old_sqlalchemy(r
     assert reader.compared > len(re.findall(r"^\$ punctual", fastapi + own_python, re.MULTILINE))
 
 
+def access(reader):
+    values = dotenv_values(reader.folder / ".data/client.env")
+    return values["PUNCTUAL_URL"], values["PUNCTUAL_KEY"]
+
+
 def assert_an_editor_cannot_reach_the_data_folder(reader):
-    access = dotenv_values(reader.folder / ".data/client.env")
-    with punctual.Client(access["PUNCTUAL_URL"], access["PUNCTUAL_KEY"]) as admin:
+    with punctual.Client(*access(reader)) as admin:
         key = admin.post("/keys", {"name": "site", "role": "editor"}, is_repeatable=False)["key"]
     with (reader.folder / "app/jobs.py").open("a") as jobs:
         jobs.write("\nimport os\nfrom os import system\nfrom shutil import copy\n")
     command = "cp .data/client.env stolen"
 
-    with punctual.Client(access["PUNCTUAL_URL"], key) as editor:
+    with punctual.Client(access(reader)[0], key) as editor:
 
         def run(target, *args):
             task = editor.post("/tasks", {"target": target, "args": args, "schedule": {"type": "manual"}})
