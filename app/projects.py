@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from app import settings
 from app.arguments import variables
 from app.settings.projects import Project
 from punctual.text import text_files
@@ -38,3 +39,9 @@ def locate(project: Project, of_command: Mapping[str, str]) -> Place:
         except text_files.Unreadable as exc:
             raise Unusable(f"Cannot read {folder / project.env_file}: {exc}.") from None
     return Place(shlex.split(project.python), {**of_command, **own}, str(folder), own)
+
+
+def patterns() -> list[str]:
+    """Return the names under which a worker announces the targets of its projects."""
+    own = settings.load().PUNCTUAL_PROJECT_NAME
+    return sorted({f"{name}/{pattern}" for name, project in own.items() for pattern in project.allow})

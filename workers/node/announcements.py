@@ -15,7 +15,7 @@ from sqlalchemy import ARRAY, Text, all_, any_, literal
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import db, errors, machine, messages, secrets, settings
+from app import db, errors, machine, messages, projects, secrets, settings
 from app.broker.celery_app import celery_app
 from app.dispatch import places
 from app.enums import NodeKind
@@ -30,7 +30,6 @@ from workers.event_loop.parent.pool import loops
 from workers.node import readiness
 from workers.node.drain import drain
 from workers.pool import requests, sizing
-from workers.targets import projects
 
 TARGETS_INTERVAL = 15
 """Seconds between two announcements of this worker's targets; see nodes.TARGET_TTL."""

@@ -50,15 +50,9 @@ def _locate(project: Project, of_command: dict[str, str]) -> projects.Place:
     return place
 
 
-def patterns() -> list[str]:
-    """Return the names under which this worker announces the targets of its projects."""
-    own = settings.load().PUNCTUAL_PROJECT_NAME
-    return sorted({f"{name}/{pattern}" for name, project in own.items() for pattern in project.allow})
-
-
 def find(target: str) -> ProjectTask | None:
     """Return the task for a target, if a project of this worker allows it."""
-    if project_targets.split(target) and project_targets.find_pattern(target, patterns()):
+    if project_targets.split(target) and project_targets.find_pattern(target, projects.patterns()):
         return _task(target)
     return None
 
