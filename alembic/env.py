@@ -63,8 +63,9 @@ def upgrade_shards(urls: list[str]) -> None:
     if count < len(urls):
         log.warning("%d of the databases are no shards yet. Run `punctual shards split`", len(urls) - count)
     if count > 1 and is_ours:  # a newer release may need further views
-        from deploy.local.supervisor import StartError  # noqa: PLC0415 - a single database needs none of these
-        from deploy.shards import addresses, members  # noqa: PLC0415
+        from deploy.server.backups import members  # noqa: PLC0415
+        from deploy.server.shards import addresses  # noqa: PLC0415
+        from deploy.server.supervisor import StartError  # noqa: PLC0415 - a single database needs none of these
 
         try:
             listed = addresses.Addresses.read(urls[0], os.environ)

@@ -77,7 +77,7 @@ class Health(StrEnum):
 
 
 class ObstacleKind(StrEnum):
-    """Why the next run of a task cannot succeed: see `app.tasks.system.problems`."""
+    """Why the next run of a task cannot succeed: see `app.problems.kinds`."""
 
     NO_WORKER = "no_worker"
     UNKNOWN_TARGET = "unknown_target"
@@ -237,7 +237,7 @@ class IncidentSubject(StrEnum):
     MISSED_RUN = "missed_run"
     PAUSED_TASK = "paused_task"
 
-    # The system's own problems. Their kind is `paused`, see `app.tasks.system.problem_incidents`.
+    # The system's own problems. Their kind is `paused`, see `app.problems.incidents`.
     BACKUP = "backup"
     BROKER = "broker"
     BROKER_OF_WORKERS = "broker_of_workers"

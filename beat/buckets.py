@@ -96,7 +96,7 @@ def next_step(number: int) -> str | None:
 
 
 def main() -> int:
-    """Run the command. `deploy.buckets` has checked its argument."""
+    """Run the command. `deploy.server.commands.buckets` has checked its argument."""
     number = int(sys.argv[1])
     if shards.others():
         sys.exit("punctual: the number of buckets cannot change, because the tasks are divided among shards by it.")

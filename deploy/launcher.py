@@ -15,23 +15,23 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent  # `deploy.locations` is not on the path yet
+ROOT = Path(__file__).resolve().parent.parent  # `deploy.server.locations` is not on the path yet
 
 MODULES = {
-    "server": "deploy.local_server",
-    "reload": "deploy.reload.command",
-    "stop-orphans": "deploy.local.orphans",
-    "machines": "deploy.joining.machines_command",
-    "join": "deploy.joining.join_command",
-    "relay-redis": "deploy.joining.redis_relay",
-    "backup": "deploy.backup",
-    "restore": "deploy.restore",
-    "config": "deploy.config",
-    "store": "deploy.stored_settings.command",
-    "service": "deploy.service.command",
-    "doctor": "deploy.doctor.command",
-    "buckets": "deploy.buckets",
-    "shards": "deploy.shards.command",
+    "server": "deploy.server.commands.local_server",
+    "reload": "deploy.server.commands.reload",
+    "stop-orphans": "deploy.server.running.children.orphans",
+    "machines": "deploy.server.commands.machines",
+    "join": "deploy.server.commands.join",
+    "relay-redis": "deploy.server.joining.redis_relay",
+    "backup": "deploy.server.backups.backup",
+    "restore": "deploy.server.backups.restore",
+    "config": "deploy.server.commands.config",
+    "store": "deploy.server.commands.stored_settings.command",
+    "service": "deploy.server.commands.service",
+    "doctor": "deploy.server.commands.doctor.command",
+    "buckets": "deploy.server.commands.buckets",
+    "shards": "deploy.server.commands.shards",
     "move-tasks": "beat.buckets",
     "check-modules": "workers.check_modules",
 }
@@ -89,7 +89,7 @@ def main(command: str, *arguments: str) -> Any:
         module = _load(MODULES[command])
         if command in SERVICES and {"-h", "--help"}.isdisjoint(arguments):
             return module.main()
-        pipes = importlib.import_module("deploy.pipes")
+        pipes = importlib.import_module("deploy.server.pipes")
         if command == "reload":  # a deploy script needs its outcome, even if some output is lost
             return pipes.run(module.main, cut_code=0)
         return pipes.run(module.main)

@@ -7,8 +7,7 @@ import flask
 from werkzeug.exceptions import HTTPException
 
 from app import errors
-from web.access import auth
-from web.shards import routes
+from web.access import auth, routes
 from web.ui import refusals, sign_in
 
 CODES = {error.status: error.code for error in errors.PunctualError.__subclasses__()}

@@ -1,6 +1,6 @@
 """The program `check-modules`, which imports the task modules without starting a worker.
 
-`deploy.local.module_check` runs it, and reads its report.
+`deploy.server.running.children.module_check` runs it, and reads its report.
 """
 
 import json

@@ -14,7 +14,7 @@ OWN_PYTHON_ADVICE = (
 )
 
 LINKS_VARIABLE = "_PUNCTUAL_LINKS"
-"""JSON with the folder of each link at the time of the check. `deploy.local.module_check` sets it, so that a worker
+"""JSON with the folder of each link at the time of the check. `module_check` sets it, so that a worker
 that is restarted after a crash loads no release that was never reloaded."""
 
 

@@ -24,7 +24,7 @@ from workers.targets import upstream
 MAX_ERROR_LENGTH = 300
 
 FATAL_VARIABLE = "_PUNCTUAL_FATAL_MODULES"
-"""JSON with the problem of each module whose import ends or blocks a process. `deploy.local.module_check` sets it."""
+"""JSON with the problem of each module whose import ends or blocks a process. `module_check` sets it."""
 
 
 class _Unusable(Exception):

@@ -18,8 +18,8 @@ from app.models import Calendar, Limit, Task
 from app.runs import limits
 from app.schedules.calendars import working_days
 from app.shards import layout, sessions
-from app.tasks import chains
 from app.tasks.calendars import calendars
+from app.tasks.timing import chains
 
 LIMITS_BATCH = 500
 """Maximum number of limits that one transaction copies, and that it deletes."""

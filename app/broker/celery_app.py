@@ -27,7 +27,7 @@ from app.broker.registry import Registry
 from app.db import shards
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE, async_queue
 from app.process import liveness
-from punctual.celery import failover
+from punctual.celery.shared import failover
 from punctual.execution import hosts
 
 CONNECT_TIMEOUT = 2.0

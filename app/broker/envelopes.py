@@ -15,7 +15,7 @@ from app.broker.apps import deferred_calls, run_signatures, sent_calls
 from app.messages import CALLS_QUEUE, DEFAULT_PRIORITY, BrokerMessage, Message
 from app.models import Target
 from app.telemetry import tracing
-from punctual.celery.calling import sending
+from punctual.celery.shared import sending
 
 MAX_LIFETIME = messages.MAX_TIMEOUT / 2
 """Replaces EXTERNAL_GRACE for tasks with the longest timeout, as imported ones have, so that they outlast a deploy."""

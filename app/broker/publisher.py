@@ -20,8 +20,7 @@ from app.broker import alarms, celery_app, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
 from app.process import failpoints, liveness
 from app.telemetry import metrics, outages
-from punctual.celery import failover
-from punctual.celery.calling import sending
+from punctual.celery.shared import failover, sending
 from punctual.execution import hosts
 
 CONFIRM_TIMEOUT = 3.0

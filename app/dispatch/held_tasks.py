@@ -1,4 +1,4 @@
-"""The condition that the gate of its source holds a task. `app.sources.gates` opens and closes the gates."""
+"""The condition that the gate of its source holds a task. `app.schedule_sync.gates` opens and closes the gates."""
 
 from sqlalchemy import Interval, case, exists, false, func, literal_column, or_
 

@@ -19,8 +19,9 @@ from app.forecast.groups import Group
 from app.forecast.outlook import Queue
 from app.forecast.queue_model import Loads
 from app.models import Task
-from app.tasks import lifecycle, sent_back
-from app.tasks.checks import losses, near_misses
+from app.tasks import lifecycle
+from app.tasks.fields import sent_back
+from app.tasks.warnings import losses, near_misses
 
 Fields = Mapping[str, Any]
 

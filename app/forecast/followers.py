@@ -12,7 +12,7 @@ from sqlalchemy.types import TypeEngine
 
 from app.enums import RunState, TaskState
 from app.models import JSON, Duration
-from app.tasks import chains
+from app.tasks.timing import chains
 
 
 class _Link(NamedTuple):

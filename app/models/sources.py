@@ -39,11 +39,11 @@ class Source(Base):
     on_broker: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
     """The latest processes whose inquiries have arrived over Punctual's broker."""
     scheduler: Mapped[str | None]
-    """The class that reads the schedule, see `app.sources.identities`. Null until a client has named it."""
+    """The class that reads the schedule, see `app.schedule_sync.identities`. Null until a client has named it."""
 
 
 class SourceGate(Base):
-    """Decides whether the beats of this shard fire the tasks of a source, see `app.sources.gates`."""
+    """Decides whether the beats of this shard fire the tasks of a source, see `app.schedule_sync.gates`."""
 
     __tablename__ = "source_gates"
 
@@ -84,7 +84,7 @@ class SourceEntry(Base):
     written_count: Mapped[int] = mapped_column(BigInteger)
     """The count of runs that was last written back to the app."""
     defaults: Mapped[JSON | None]
-    """The app's last values for fields that people may change too, see `app.sources.defaults`."""
+    """The app's last values for fields that people may change too, see `app.schedule_sync.defaults`."""
 
     __table_args__ = (UniqueConstraint("source", "key", name="uq_source_entries_key"),)
 

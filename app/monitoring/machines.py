@@ -1,6 +1,6 @@
 """The machines that have joined `punctual server`, and their last contact.
 
-`deploy.joining.logins` adds the rows, and marks removed ones. The beats write everything else.
+`deploy.server.joining.logins` adds the rows, and marks removed ones. The beats write everything else.
 """
 
 from collections.abc import Sequence

@@ -14,9 +14,9 @@ from app.enums import IncidentSubject, TaskState
 from app.models import Incident, Task
 from app.notifications import deliveries, digest
 from app.notifications.deliveries import Delivery
+from app.problems import incidents, kinds
+from app.problems.problem import Problem
 from app.shards import availability
-from app.tasks.system import problem_incidents, problems
-from app.tasks.system.problem import Problem
 from punctual.text import wording
 
 MIN_DURATION = timedelta(minutes=1)
@@ -33,7 +33,7 @@ def update_incidents() -> int:
     if shards.current() != shards.FIRST:
         return 0
     with db.transaction() as session:
-        now, known = db.now(session), problem_incidents.current(session, IncidentSubject.CONTACT)
+        now, known = db.now(session), incidents.current(session, IncidentSubject.CONTACT)
     failures = availability.attempt_each(lambda _: db.run_in_transaction(partial(deliveries.failing, now=now)))
     failing = [each for of_shard in failures.values() for each in of_shard]
     failing = [each for each in failing if _name(each) in known or (each.finished_at or now) > now - RECENT]
@@ -59,7 +59,7 @@ def update_incidents() -> int:
             found[name] = problem
     expired = unrepaired | (known.keys() - arrived_at.keys())
     with db.transaction() as session:
-        return problem_incidents.set_current(session, found.values(), IncidentSubject.CONTACT, expired=expired)
+        return incidents.set_current(session, found.values(), IncidentSubject.CONTACT, expired=expired)
 
 
 def _read(session: Session, now: datetime, failing: Collection[Delivery]) -> tuple[Sequence[Any], list[Delivery]]:
@@ -92,4 +92,4 @@ def _describe(lost: Sequence[Delivery], tasks: Mapping[str, Any]) -> Problem | N
     listed = {tasks[id_].name: tasks[id_].kinds for delivery in lost for id_ in delivery.task_ids if id_ in tasks}
     names = [f"{name} ({kinds})" if kinds else name for name, kinds in sorted(listed.items())]
     about = f" about {wording.listing(names, MAX_NAMED_TASKS)}" if names else ""
-    return problems.CONTACT_FAILING.of(name=_name(lost[0]), contact=lost[0].contact, about=about, error=error)
+    return kinds.CONTACT_FAILING.of(name=_name(lost[0]), contact=lost[0].contact, about=about, error=error)

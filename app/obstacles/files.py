@@ -69,7 +69,7 @@ def _look_in_thread(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> 
 
 
 def _server() -> str | None:
-    """Identify a server by its host and its data folder, which `deploy.local.supervisor` gives to its processes."""
+    """Identify a server by its host and its data folder, which `deploy.server.supervisor` gives to its processes."""
     environment = settings.start_environment()
     if "_PUNCTUAL_SERVER" not in environment:
         return None

@@ -23,9 +23,9 @@ from app.models import Survey, Task, TaskObstacle
 from app.monitoring.incidents import CALL_FAILED_LAST
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import survey as surveys
+from app.pipelines import awaited, graph, reading
 from app.queries.health import STATUS
 from app.shards import availability, layout
-from app.upstream import awaited, graph, reading
 
 REMEDIES = {
     ObstacleKind.PREDECESSOR_FAILING: "Repair the upstream task. This task runs after its next success.",

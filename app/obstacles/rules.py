@@ -18,7 +18,7 @@ from app.outgoing import route, safe_http
 from app.schemas import signatures
 from app.settings import hints
 from punctual import schedule_types
-from punctual.celery.calling import sending
+from punctual.celery.shared import sending
 from punctual.execution import project_targets
 from punctual.execution.signatures import find_wrapped
 

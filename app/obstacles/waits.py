@@ -10,7 +10,7 @@ from app import db, shards
 from app.enums import ObstacleKind
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import survey as surveys
-from app.upstream import awaited, graph
+from app.pipelines import awaited, graph
 
 KIND = ObstacleKind.AWAITED_TASK
 

@@ -16,8 +16,7 @@ from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.messages import MAX_APP_ABSENCE
-from app.runs.apps import external
-from app.runs.attempts import leases
+from app.runs.attempts import external, leases
 
 MAX_RUNS = 20_000
 """Runs that one statement moves at most, because it delays the beats. Further runs keep their deadlines."""

@@ -20,8 +20,7 @@ from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, RunReference
 from app.models import Run, Task
 from app.monitoring import causes, incidents, nodes
 from app.runs import attempts, events
-from app.runs.apps import external
-from app.runs.attempts import failures
+from app.runs.attempts import external, failures
 
 BATCH = 500
 

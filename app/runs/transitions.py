@@ -42,7 +42,7 @@ from app.models import Run, Task, TaskLike
 from app.monitoring.statistics import rollups
 from app.runs import manual_retries, recent_months
 from app.telemetry import metrics, tracing
-from punctual.celery.claiming import claims
+from punctual.celery.shared import claims
 
 
 def make_run_id(task_id: UUID, slot: datetime) -> UUID:

@@ -66,7 +66,7 @@ class Rrule(WithCalendar):
 
 @dataclass(frozen=True, kw_only=True)
 class After:
-    """It has no slots of its own, but takes those of another task when their runs end, see `app.tasks.chains`."""
+    """It takes the slots of another task when their runs end, see `app.tasks.timing.chains`."""
 
     task: str
     on: str = "succeeded"
@@ -74,7 +74,7 @@ class After:
 
 @dataclass(frozen=True, kw_only=True)
 class Manual:
-    """It has no slots: the task runs only by hand, see `app.tasks.manual`."""
+    """It has no slots: the task runs only by hand, see `app.tasks.timing.manual`."""
 
 
 OUTCOMES = {"succeeded": ("succeeded",), "failed": ("failed",), "ended": ("succeeded", "failed")}

@@ -15,7 +15,7 @@ ON_SERVER = "On a single server"
 
 @dataclass(frozen=True, kw_only=True)
 class Invocation:
-    """How to call the command line for one server. `deploy.local.invocation` decides that."""
+    """How to call the command line for one server. `deploy.server.systemd.invocation` decides that."""
 
     program: str = "punctual"
     """The words before a command, quoted for a shell."""

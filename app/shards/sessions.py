@@ -1,6 +1,6 @@
 """Lets a transaction read the tables of all shards, and take locks that hold for all of them.
 
-The schema `punctual_everywhere` has views with the names of the tables: see `deploy.shards.links`. PostgreSQL reads
+The schema `punctual_everywhere` has views named like the tables: see `deploy.server.shards.links`. PostgreSQL reads
 the other shards with `postgres_fdw`, as they were at the transaction's first such read. So take a lock before that.
 """
 

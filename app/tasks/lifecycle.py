@@ -23,12 +23,13 @@ from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import Run, SourceEntry, Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
-from app.tasks import chains, columns, run_masks, sent_back, upcoming
 from app.tasks.calendars import calendars, retiming
 from app.tasks.checks import arguments
+from app.tasks.fields import columns, run_masks, sent_back
 from app.tasks.history import versions
-from app.tasks.one_time import has_one_slot, is_one_time
 from app.tasks.pauses import paused_slots, stops
+from app.tasks.timing import chains, upcoming
+from app.tasks.timing.one_time import has_one_slot, is_one_time
 from punctual import schedule_types
 
 Fields = Mapping[str, Any]

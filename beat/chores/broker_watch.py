@@ -3,7 +3,7 @@
 from app import clock, db, shards
 from app.broker import publisher
 from app.monitoring.broker_outages import Outage
-from app.notifications import broker_incident
+from app.problems import broker_incident
 from beat.chores.turns import Chore, ChoreThread, TurnResult
 
 INTERVAL = 5.0

@@ -8,8 +8,8 @@ from app.dispatch import publishing
 from app.monitoring import bursts
 from app.notifications import contact_incidents, delivery_runs, obstacle_notices
 from app.obstacles import files, predecessors, survey, waits
-from app.tasks.system import problem_incidents
-from app.upstream import resuming
+from app.pipelines import resuming
+from app.problems import incidents
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 START_DELAY = 15.0
@@ -83,7 +83,7 @@ def check_predecessors() -> TurnResult:
 
 def watch_contacts() -> TurnResult:
     """Open and close the incidents about contacts whose notifications do not arrive."""
-    return batch_result(contact_incidents.update_incidents(), problem_incidents.BATCH)
+    return batch_result(contact_incidents.update_incidents(), incidents.BATCH)
 
 
 def _is_in_burst() -> bool:

@@ -9,8 +9,9 @@ from app.dispatch import firing, followers, outbox, publishing
 from app.enums import CLAIMABLE, NodeKind
 from app.monitoring import clocks, nodes
 from app.runs import attempts, expiry, limits
-from app.runs.apps import external
-from app.tasks.pauses import restored_runs, timed_pauses
+from app.runs.attempts import external
+from app.tasks.actions import timed_pauses
+from app.tasks.pauses import restored_runs
 from beat.chores import work
 from beat.chores.contact import DatabaseContact
 from beat.chores.run_chores import RunChores

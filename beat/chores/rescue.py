@@ -6,9 +6,8 @@ from app import db, settings
 from app.broker import lost_attempts, publisher
 from app.dispatch import outbox
 from app.runs import attempts
-from app.runs.apps import external
-from app.runs.attempts import backstop, cut_lines
-from app.sources import gates
+from app.runs.attempts import backstop, cut_lines, external
+from app.schedule_sync import gates
 from beat.chores import work
 from beat.chores.contact import RECONNECT_TIME, DatabaseContact
 from beat.chores.run_chores import RunChores

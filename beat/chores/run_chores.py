@@ -7,7 +7,7 @@ from app import db, settings
 from app.dispatch import outbox, publishing
 from app.messages import CALLS_QUEUE, Message
 from app.monitoring import canary_runs
-from app.runs.apps import external
+from app.runs.attempts import external
 from beat.chores.contact import DatabaseContact
 from beat.chores.shard_chores import FirstCanary
 from beat.chores.turns import ChoreThread, TurnResult, batch_result

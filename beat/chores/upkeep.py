@@ -14,12 +14,14 @@ from app.dispatch import firing, publishing
 from app.enums import NodeKind
 from app.monitoring import clocks, database_outages, incidents, nodes, recovery, slow_runs, vanished
 from app.monitoring.statistics import durations, rollups
-from app.notifications import machine_incidents, reminders, run_reports, sender, system_incidents
+from app.notifications import reminders, run_reports, sender
+from app.problems import incidents as problem_incidents
+from app.problems import machine_incidents, system_incidents
 from app.runs import retention
-from app.sources import health
-from app.tasks import machine_backlogs
+from app.schedule_sync import health
+from app.tasks.actions import machine_backlogs
 from app.tasks.calendars import retiming
-from app.tasks.system import canary, problem_incidents
+from app.tasks.system import canary
 from beat.chores import work
 from beat.chores.contact import DatabaseContact
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result

@@ -14,12 +14,13 @@ from app.dispatch import firing, held_tasks, outbox
 from app.enums import IncidentSubject, Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task, VanishedNode
 from app.monitoring import slow_runs
-from app.notifications import machine_incidents, run_reports, system_incidents
+from app.notifications import run_reports
+from app.problems import incidents, machine_incidents, system_incidents
 from app.runs import expiry, recent_months
 from app.runs.attempts import backstop, leases
+from app.tasks.actions import timed_pauses
 from app.tasks.calendars import retiming
-from app.tasks.pauses import restored_runs, timed_pauses
-from app.tasks.system import problem_incidents
+from app.tasks.pauses import restored_runs
 
 LOOK_AHEAD = timedelta(seconds=1)
 """Retries count as work this long before they are due, because the next search may be that far away."""
@@ -100,10 +101,10 @@ def _chores_query() -> str:
         due_reports=run_reports.ARE_DUE,
         edited_calendars=exists().where(Calendar.is_retiming),
         idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
-        sources=exists().select_from(Source) | problem_incidents.is_open(IncidentSubject.SOURCE),
+        sources=exists().select_from(Source) | incidents.is_open(IncidentSubject.SOURCE),
         broken_modules=system_incidents.MODULES_NEED_UPDATE,
         files=system_incidents.FILES_NEED_UPDATE,
-        old_carriers=exists().where(problem_incidents.IS_OLD_CARRIER),
+        old_carriers=exists().where(incidents.IS_OLD_CARRIER),
         machines=machine_incidents.NEEDS_UPDATE,
         vanished_nodes=exists().select_from(VanishedNode),
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),

@@ -22,8 +22,8 @@ from app.monitoring.statistics import rollups
 from app.obstacles import survey
 from app.process.routine import Routine
 from app.runs import archive, long_output, retention
+from app.schedule_sync import retention as source_retention
 from app.shards import followers
-from app.sources import retention as source_retention
 from app.tasks.history import versions
 from app.telemetry import metrics, outages
 from beat.routines import calendar_renewal

@@ -14,7 +14,7 @@ from typing import Any
 from celery import Celery, signals
 
 from punctual.celery.deferring import deferral
-from punctual.celery.reporting.reporter import Reporter
+from punctual.celery.worker.reporter import Reporter
 
 
 def __getattr__(name: str) -> Any:

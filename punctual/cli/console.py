@@ -9,8 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import meanings, output, param_types, repetitions, times
-from punctual.cli.commands import completion
+from punctual.cli import completion, meanings, output, param_types, repetitions, times
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean, clean_json
 from punctual.cli.terminal import cells, screen, task_views

@@ -24,9 +24,9 @@ from support.shifted_clock import ShiftedClock
 from support.stores import ROOT, poll
 
 from app.runs.attempts import backstop
-from deploy import embedded_stores
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import leftovers
+from deploy.server.folder import settings_file
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 from punctual import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

@@ -22,7 +22,7 @@ from support.replicas import plain
 from support.stack_runs import with_modules
 from support.stores import ROOT, fetched, poll
 
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 from drill import pgbouncer
 
 KINDS = ("plain", "threaded", "async", "http", "shell")

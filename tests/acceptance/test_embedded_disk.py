@@ -12,9 +12,9 @@ import pytest
 from support.replicas import plain
 from support.stores import ROOT, poll
 
-from deploy import embedded_stores
-from deploy.local import data_folder, supervisor
-from deploy.local.databases import embedded_postgres
+from deploy.server import supervisor
+from deploy.server.folder import data_folder
+from deploy.server.stores import embedded_postgres, embedded_stores
 
 DISK = """
 #include <fcntl.h>

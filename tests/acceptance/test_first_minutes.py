@@ -24,7 +24,7 @@ from support.stores import ON_ONE_BROKER, ROOT, need, poll
 from support.tabs import new_context
 
 from app.settings import Settings
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import previous_release
 
 FREQUENT = {

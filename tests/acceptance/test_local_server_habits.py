@@ -16,9 +16,9 @@ from support import receivers
 from support.ports import free_port
 from support.stores import ROOT, poll
 
-from deploy import embedded_stores
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import leftovers
+from deploy.server.folder import settings_file
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 from punctual import Client
 
 pytestmark = pytest.mark.timeout(900)  # each test starts the server twice

@@ -17,8 +17,8 @@ from support.joined_machines import KEY, WITHIN, ended
 from support.machine_events import SmallServer, empty, fill, lose_power, private_mounts, reused_process_id
 from support.stores import ROOT, need, poll
 
-from deploy import embedded_stores
-from deploy.service import units
+from deploy.server.stores import embedded_stores
+from deploy.server.systemd import units
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.timeout(600)]
 
@@ -198,8 +198,8 @@ def test_the_service_reports_its_overdue_backup_also_after_a_reload(server, tmp_
     started_early = "UPDATE nodes SET started_at = started_at - interval '2 hours'"
     script = f"""
 from pathlib import Path
-from deploy import backup
-from deploy.local.databases.embedded_postgres import database_url
+from deploy.server.backups import backup
+from deploy.server.stores.embedded_postgres import database_url
 with backup.connection(database_url(Path({str(server.data)!r}))) as link:
     link.execute({started_early!r})
 """

@@ -22,11 +22,11 @@ from support.stores import poll
 
 from app.access import audit_log
 from app.machine import JOINED_VARIABLE
-from deploy import backup
-from deploy.joining import certificates, join_file, logins, redis_relay
-from deploy.joining.connection import redis_problem
-from deploy.local import data_folder
-from deploy.local.databases import embedded_postgres
+from deploy.server.backups import backup
+from deploy.server.folder import data_folder
+from deploy.server.joining import certificates, join_file, logins, redis_relay
+from deploy.server.joining.connection import redis_problem
+from deploy.server.stores import embedded_postgres
 from punctual.errors import Rejected
 
 pytestmark = pytest.mark.timeout(900)
@@ -342,7 +342,7 @@ def test_a_copy_of_a_machine_takes_no_runs_and_its_commands_call_no_default_port
 )
 def test_a_join_under_a_connected_name_asks_on_a_terminal_but_stops_no_script(pair, other, words, typed, joins):
     (other.folder / "web2.join").write_text(pair[1].file.render())
-    code = "from punctual.cli import prompts; prompts.TIMEOUT = 1; from deploy.joining.join_command import main"
+    code = "from punctual.cli import prompts; prompts.TIMEOUT = 1; from deploy.server.commands.join import main"
     argv = [sys.executable, "-c", f"{code}; exit(main())", "web2.join", "--data", str(other.data), *words]
     keyboard, terminal = pty.openpty()
     with os.fdopen(keyboard, "rb", buffering=0) as screen, os.fdopen(terminal, "rb"):

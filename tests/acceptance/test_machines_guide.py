@@ -22,9 +22,9 @@ from manual.reader import Reader
 from support import installations
 from support.stores import ROOT, poll
 
-from deploy import backup
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import StartError
+from deploy.server.backups import backup
+from deploy.server.stores import embedded_postgres
+from deploy.server.supervisor import StartError
 from drill import programs
 
 pytestmark = [

@@ -14,7 +14,7 @@ from support.stores import ON_ONE_BROKER, poll
 
 from app.messages import CALLS_QUEUE
 from drill import tcp_proxy
-from punctual.celery.reporting.reports import REPORT
+from punctual.celery.shared.reports import REPORT
 
 pytestmark = ON_ONE_BROKER
 

@@ -21,8 +21,8 @@ from support.ports import free_port
 from support.stores import need, poll
 
 from app.monitoring import releases
-from deploy import embedded_stores
-from deploy.local.supervisor import leftovers
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 
 pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 

@@ -17,8 +17,8 @@ from support.joined_machines import KEY, WITHIN
 from support.machine_events import lose_power, reused_process_id
 from support.stores import ROOT, need, poll
 
-from deploy import embedded_stores
-from deploy.local.supervisor import leftovers
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 from drill import previous_release
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(1800)]

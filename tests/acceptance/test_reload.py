@@ -21,10 +21,11 @@ from support.capped_users import capped_user
 from support.ports import free_port
 from support.stores import ROOT, new_database, poll
 
-from deploy import backup, embedded_stores, launcher
-from deploy.local.databases import embedded_postgres
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import leftovers
+from deploy import launcher
+from deploy.server.backups import backup
+from deploy.server.folder import settings_file
+from deploy.server.stores import embedded_postgres, embedded_stores
+from deploy.server.supervisor import leftovers
 from punctual import Client
 from punctual.errors import Rejected
 

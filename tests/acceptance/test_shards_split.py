@@ -14,10 +14,11 @@ from support.stack import ENDED, parse
 from support.stores import poll
 
 from app.redis import clients
-from deploy import embedded_stores, restore
-from deploy.local.supervisor import StartError
-from deploy.shards import plan
-from deploy.shards.addresses import Addresses
+from deploy.server.backups import restore
+from deploy.server.shards.addresses import Addresses
+from deploy.server.splitting import plan
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import StartError
 from drill import postgres_failover, servers
 from drill.stack import split
 

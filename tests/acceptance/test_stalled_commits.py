@@ -13,7 +13,7 @@ from support.stack import at
 from support.stores import ROOT, poll
 
 from app.db import stalls
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 
 LOST_AFTER = 10
 STALL = 22

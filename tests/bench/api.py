@@ -17,7 +17,7 @@ from typing import Any
 from app import settings
 from bench import environment, load, pages, scale
 from bench.figures import Figure
-from deploy.local.supervisor import free_port
+from deploy.server.supervisor import free_port
 
 WEB = "gunicorn --config python:web.gunicorn_config web.main:app"
 CLIENTS = 8

@@ -23,8 +23,8 @@ import psycopg
 from sqlalchemy import make_url
 
 from bench import scale
-from deploy import embedded_stores
-from deploy.local import supervisor
+from deploy.server import supervisor
+from deploy.server.stores import embedded_stores
 
 ROOT = Path(__file__).parents[2]
 TABLES = """

@@ -25,7 +25,7 @@ from beat.chores import repairs, rescue, upkeep
 from beat.routines.retention import RetentionJob
 from bench import environment, history, load, pages, scale
 from bench.figures import Figure
-from deploy import restore
+from deploy.server.backups import restore
 from web.incoming import lists
 
 SIZES = (scale.pick(100_000, tiny=200), scale.pick(1_000_000, tiny=400))

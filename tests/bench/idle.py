@@ -20,9 +20,8 @@ from pydantic import SecretStr
 from app import clock
 from bench import environment, local_server, scale
 from bench.figures import Figure
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.databases import database, embedded_postgres
+from deploy.server import supervisor
+from deploy.server.stores import database, embedded_postgres, embedded_stores
 from punctual import Client
 
 TASKS = scale.count(100)

@@ -13,7 +13,8 @@ from app import clock, db, schemas
 from app.enums import Trigger
 from app.models import Run
 from app.runs import limits, transitions
-from app.tasks import lifecycle, upcoming
+from app.tasks import lifecycle
+from app.tasks.timing import upcoming
 from bench import environment, load, scale
 from bench.bursts import slot_ahead
 from bench.figures import PUNCTUAL, Figure

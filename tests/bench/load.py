@@ -15,7 +15,9 @@ from support import leaders
 from app import clock, db, schedules, schemas, settings
 from app.dispatch import wakeup
 from app.models import Task
-from app.tasks import columns, lifecycle, upcoming
+from app.tasks import lifecycle
+from app.tasks.fields import columns
+from app.tasks.timing import upcoming
 from beat import redbeat_entries
 from bench import environment, history, population, scale
 from bench.environment import NotReached

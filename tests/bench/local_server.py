@@ -9,8 +9,8 @@ from pathlib import Path
 import psutil
 
 from bench import environment
-from deploy.local import data_folder, supervisor
-from deploy.local.settings import settings_file
+from deploy.server import supervisor
+from deploy.server.folder import data_folder, settings_file
 
 
 def configure(data: Path, settings: Mapping[str, str] | None = None) -> str:

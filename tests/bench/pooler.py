@@ -6,7 +6,7 @@ import time
 
 from bench import load, scale, usage
 from bench.figures import Figure
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 from drill import pgbouncer
 
 WORKER = "celery -A workers.main:celery_app worker"

@@ -15,11 +15,11 @@ from app import clock, db, settings
 from app.db import engine, shards
 from bench import environment, lateness, load, population, scale, usage
 from bench.figures import Figure
-from deploy import embedded_stores, restore
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import data_files
-from deploy.shards import members, plan, split
-from deploy.shards.addresses import Addresses
+from deploy.server.backups import members, restore
+from deploy.server.shards.addresses import Addresses
+from deploy.server.splitting import plan, split
+from deploy.server.stores import embedded_postgres, embedded_stores
+from deploy.server.supervisor import data_files
 
 COUNTS = (1, 2, 4)
 PROCESSES = max(COUNTS)

@@ -11,7 +11,7 @@ from pathlib import Path
 import given_servers
 from manual.measured import store
 
-from deploy.local.supervisor import StartError, interrupts
+from deploy.server.supervisor import StartError, interrupts
 from drill import previous_release, report, runner, scenarios, servers, stack
 from drill.faults import Fault
 from drill.machines import command as machines

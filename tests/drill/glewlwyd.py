@@ -10,7 +10,7 @@ import httpx
 from joserfc.jwk import RSAKey
 from support.ports import free_port
 
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import programs, servers
 
 SETTINGS = """\

@@ -19,7 +19,7 @@ from support.ports import free_port
 
 from app.messages import async_queue
 from beat import redbeat_entries
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import jobs, servers, stack, tcp_proxy
 from drill.executions import Silence
 from drill.postgres_failover import Pair

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from support.ports import free_port
 
-from deploy.local.supervisor import StartError
+from deploy.server.supervisor import StartError
 from drill import programs
 
 START_TIMEOUT = 60.0

@@ -9,7 +9,7 @@ from pathlib import Path
 from sqlalchemy import make_url
 from support.ports import free_port
 
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import programs, servers
 
 SETTINGS = """\

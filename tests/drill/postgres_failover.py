@@ -16,8 +16,8 @@ from typing import Any
 import psycopg
 from sqlalchemy import make_url
 
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import StartError
+from deploy.server.stores import embedded_postgres
+from deploy.server.supervisor import StartError
 from drill import servers
 
 DETECTION_SECONDS = 2.0

@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from deploy.local.supervisor import StartError
+from deploy.server.supervisor import StartError
 
 ROOT = Path(__file__).parents[2]
 

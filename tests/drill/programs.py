@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from deploy.local.databases import packages
-from deploy.local.supervisor import StartError
+from deploy.server.stores import packages
+from deploy.server.supervisor import StartError
 
 
 def conda(package: str) -> Path:

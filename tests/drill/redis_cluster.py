@@ -10,7 +10,7 @@ from typing import Any
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 from support.ports import free_port
 
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 from drill import servers
 
 MASTERS = 3

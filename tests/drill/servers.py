@@ -20,10 +20,9 @@ from redis.retry import Retry
 from sqlalchemy import make_url
 from support.ports import free_port
 
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import Program
+from deploy.server import supervisor
+from deploy.server.stores import embedded_postgres, embedded_stores
+from deploy.server.supervisor import Program
 
 RABBITMQ = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
 """Debian's script, without the wrapper that changes the user."""

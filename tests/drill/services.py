@@ -11,9 +11,9 @@ import psycopg
 from sqlalchemy import make_url
 from support.ports import free_port
 
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres, postgres_tools
-from deploy.locations import ROOT
+from deploy.server import supervisor
+from deploy.server.locations import ROOT
+from deploy.server.stores import embedded_postgres, postgres_tools
 from drill import programs, redis_cluster, servers
 
 RABBITMQ_SETTINGS = """\

@@ -26,9 +26,11 @@ from support import leaders
 from support.ports import free_port
 
 from app.settings import Settings
-from deploy import embedded_stores, launcher, local_server
-from deploy.local import supervisor
-from deploy.local.supervisor import StartError
+from deploy import launcher
+from deploy.server import supervisor
+from deploy.server.commands import local_server
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import StartError
 from drill import postgres_failover, previous_release, rabbitmq_cluster, redis_sentinel, servers, tcp_proxy
 from drill.tcp_proxy import Link
 

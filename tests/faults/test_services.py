@@ -18,7 +18,7 @@ import pytest
 from support import receivers
 from support.stores import ROOT, fetched, poll
 
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import (
     pgbouncer,
     programs,

@@ -22,16 +22,16 @@ examples, see the [CLI guide](../guides/cli.md).
 """
 
 PARSERS = {
-    "backup": "deploy/backup.py",
-    "buckets": "deploy/buckets.py",
-    "config": "deploy/config.py",
-    "doctor": "deploy/doctor/command.py",
-    "join": "deploy/joining/join_command.py",
-    "machines": "deploy/joining/machines_command.py",
-    "reload": "deploy/reload/command.py",
-    "restore": "deploy/restore.py",
-    "server": "deploy/local_server.py",
-    "service": "deploy/service/command.py",
+    "backup": "deploy/server/backups/backup.py",
+    "buckets": "deploy/server/commands/buckets.py",
+    "config": "deploy/server/commands/config.py",
+    "doctor": "deploy/server/commands/doctor/command.py",
+    "join": "deploy/server/commands/join.py",
+    "machines": "deploy/server/commands/machines.py",
+    "reload": "deploy/server/commands/reload.py",
+    "restore": "deploy/server/backups/restore.py",
+    "server": "deploy/server/commands/local_server.py",
+    "service": "deploy/server/commands/service.py",
 }
 """The commands whose arguments the server parses, and the files that declare these."""
 

@@ -11,7 +11,7 @@ from support import loopback
 from support.ports import free_port
 
 from app.settings import Settings
-from deploy.local import supervisor
+from deploy.server import supervisor
 from manual.markdown import ROOT
 from manual.reader import Reader
 

@@ -3,10 +3,10 @@
 import re
 
 from app.enums import ObstacleKind
-from app.tasks.system import problems
+from app.problems import kinds
 from manual import markdown
 
-SOURCE = "the table in app/tasks/system/problems.py"
+SOURCE = "the table in app/problems/kinds.py"
 
 INTRODUCTION = """
 # Problem kinds
@@ -57,7 +57,7 @@ tasks in `tasks`. The three `predecessor_…` kinds pass down a chain along `on:
 
 def page():
     rows = {heading: [] for heading in SECTIONS}
-    for problem in problems.ALL:
+    for problem in kinds.ALL:
         section = OF_TASKS if problem.kind in set(ObstacleKind) else OTHERS
         rows[OUTAGES if problem.is_outage else section].append(row(problem))
     parts = []

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from support.joined_machines import Machine, Server, opened
 
-from deploy.local import data_folder
+from deploy.server.folder import data_folder
 from releases import FOLDER
 
 NAME = "web2"

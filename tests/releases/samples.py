@@ -7,7 +7,7 @@ from celery import Celery
 from support.stores import poll
 
 import punctual.celery
-from deploy import backup
+from deploy.server.backups import backup
 from releases import shop
 from releases.system import System
 

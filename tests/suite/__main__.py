@@ -11,9 +11,9 @@ import given_servers
 import levels
 
 from app import machine
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.supervisor import data_files, interrupts
+from deploy.server import supervisor
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import data_files, interrupts
 from suite import ROOT, branch_coverage, changes, pauses, phases, plan, reports, summary
 
 LOGS = ROOT / ".data/tests"

@@ -10,9 +10,9 @@ from unittest import mock
 
 import pytest
 
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.supervisor import leftovers
+from deploy.server import supervisor
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 from suite import ROOT, plan, reports
 
 STOP_TIMEOUT = 30

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 
-from deploy.local.supervisor import StartError
+from deploy.server.supervisor import StartError
 from drill import programs
 from suite import ROOT
 

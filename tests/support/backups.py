@@ -2,8 +2,8 @@
 
 import subprocess
 
-from deploy import backup
-from deploy.local.databases import postgres_tools
+from deploy.server.backups import backup
+from deploy.server.stores import postgres_tools
 
 
 def content(url, folder):

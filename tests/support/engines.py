@@ -23,8 +23,8 @@ import yaml
 from docker.errors import DockerException
 
 from deploy import launcher
-from deploy.local import supervisor
-from deploy.local.supervisor import Program
+from deploy.server import supervisor
+from deploy.server.supervisor import Program
 from drill import servers
 from support.fork_server import ForkServer
 from support.ports import free_port

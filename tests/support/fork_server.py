@@ -15,7 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from app import settings
-from deploy.local import forks, supervisor
+from deploy.server import supervisor
+from deploy.server.running.children import forks
 
 ROOT = Path(__file__).parents[2]
 

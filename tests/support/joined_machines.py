@@ -9,10 +9,10 @@ from contextlib import contextmanager
 
 import psutil
 
-from deploy import embedded_stores
-from deploy.joining import join_file
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import leftovers
+from deploy.server.folder import settings_file
+from deploy.server.joining import join_file
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 from punctual import Client
 from support.ports import free_port
 from support.stores import ROOT, poll

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import psutil
 
-from deploy.local.databases.postgres_account import Command
-from deploy.local.supervisor import leftovers
+from deploy.server.stores.postgres_account import Command
+from deploy.server.supervisor import leftovers
 from support.joined_machines import Server
 from support.stores import need, poll
 

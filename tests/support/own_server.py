@@ -8,9 +8,8 @@ import psycopg
 from psycopg import sql
 from sqlalchemy import make_url
 
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres
+from deploy.server import supervisor
+from deploy.server.stores import embedded_postgres, embedded_stores
 from support.stores import GIVEN
 
 _settings = {}

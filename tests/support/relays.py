@@ -5,8 +5,8 @@ import os
 import pytest
 from celery import Celery
 
-from punctual.celery.relay import Relay
-from punctual.celery.spawning import Channels, SharedMemory
+from punctual.celery.execution.spawning import Channels, SharedMemory
+from punctual.celery.worker.beside.relay import Relay
 
 
 @pytest.fixture

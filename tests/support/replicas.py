@@ -9,10 +9,9 @@ from pathlib import Path
 import psycopg
 from sqlalchemy import make_url
 
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres, postgres_tools
-from deploy.local.supervisor import StartError
+from deploy.server import supervisor
+from deploy.server.stores import embedded_postgres, embedded_stores, postgres_tools
+from deploy.server.supervisor import StartError
 from support.stores import GIVEN, need, poll
 
 

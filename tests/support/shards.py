@@ -16,8 +16,8 @@ from app.dispatch import batching, wakeup
 from app.runs import recent_months
 from app.runs.attempts import claims
 from app.shards import availability, layout
-from deploy.shards import command
-from deploy.shards.addresses import Addresses
+from deploy.server.commands import shards as command
+from deploy.server.shards.addresses import Addresses
 from support.stores import DATABASE, GIVEN, new_database
 from web.access import identity
 from web.api.system import health, metrics

@@ -8,8 +8,7 @@ import shutil
 import struct
 import subprocess
 
-from deploy import embedded_stores
-from deploy.local.databases import embedded_postgres, postgres_tools
+from deploy.server.stores import embedded_postgres, embedded_stores, postgres_tools
 from support.stores import need
 
 SOURCE = """

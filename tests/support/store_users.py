@@ -13,8 +13,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sqlalchemy import make_url
 
-from deploy import embedded_stores
-from deploy.local.databases import embedded_postgres, postgres_tools
+from deploy.server.stores import embedded_postgres, embedded_stores, postgres_tools
 from support.ports import free_port
 from support.stores import ROOT, poll
 

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from sqlalchemy import make_url
 
-from deploy.local.supervisor import StartError
+from deploy.server.supervisor import StartError
 
 # `script/test` starts servers for each worker of pytest-xdist. Its children inherit only the chosen ones.
 if "PYTEST_XDIST_WORKER" in os.environ and "TEST_SERVERS" in os.environ:

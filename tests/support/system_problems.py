@@ -17,7 +17,7 @@ from app.broker import alarms
 from app.db import stalls
 from app.models import Node, Task
 from app.monitoring import backups, nodes, snapshots
-from app.notifications import system_incidents
+from app.problems import system_incidents
 from support import receivers
 from support.capped_users import capped_user
 from support.replicas import plain

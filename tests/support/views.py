@@ -4,7 +4,7 @@ import html
 import re
 
 from app import db, shards
-from deploy.doctor import servers
+from deploy.server.commands.doctor import servers
 from support import terminals
 
 ALL_IS_WELL = re.compile(r'All parts are working|class="health ok"|All \d+ tasks are healthy')

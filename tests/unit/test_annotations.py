@@ -3,8 +3,8 @@
 import inspect
 from typing import Any
 
-from app.tasks import columns
-from web.ui.tasks import wording
+from app.tasks.fields import columns
+from web.ui.fields import wording
 
 
 def test_tasks_are_not_passed_as_any():

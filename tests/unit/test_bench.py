@@ -71,7 +71,7 @@ def saved(monkeypatch, tmp_path):
     monkeypatch.setattr("bench.lateness.steady", lambda: [Figure(name="median delay", value=3.0, unit="ms")])
     monkeypatch.setattr(environment, "stores", contextlib.nullcontext)
     monkeypatch.setattr(environment, "clean", lambda: None)
-    monkeypatch.setattr("deploy.local.supervisor.interrupts.interrupt_on_signal", lambda: None)
+    monkeypatch.setattr("deploy.server.supervisor.interrupts.interrupt_on_signal", lambda: None)
     monkeypatch.setattr("sys.argv", ["bench", "soon", "steady", "--rounds=2", f"--json={path}"])
     return path
 

@@ -6,8 +6,8 @@ from uuid import uuid4
 from celery import Celery
 from support.stores import poll
 
-from punctual.celery.calling import sending
-from punctual.celery.calling.caller import Caller
+from punctual.celery.shared import sending
+from punctual.celery.shared.caller import Caller
 
 
 def test_a_queue_that_becomes_known_while_the_caller_connects_is_read():

@@ -8,7 +8,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from deploy.locations import ROOT
+from deploy.server.locations import ROOT
 from punctual.cli.__main__ import main
 
 

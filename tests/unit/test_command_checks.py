@@ -4,24 +4,24 @@ import pytest
 
 from app import settings
 from app.obstacles import files
-from app.tasks.checks import pipelines
-from deploy.local import supervisor
+from app.tasks.warnings import script_warnings
+from deploy.server import supervisor
 
 
 @pytest.mark.parametrize("script", ["a|b", "a 'x' | b > \"y\"", "# it's\na |& b", 'x="$(a | b)"', "a || b | c"])
 def test_a_pipeline_hides_failures_unless_it_has_pipefail(script):
-    assert pipelines.hide_failures(["sh", "-c", script])
-    assert pipelines.hide_failures(["nice", "/bin/bash", "-lc", script])
-    assert not pipelines.hide_failures(["bash", "-o", "pipefail", "-c", script])
-    assert not pipelines.hide_failures(["bash", "-c", f"set -euo pipefail; {script}"])
-    assert not pipelines.hide_failures(["grep", "-c", script])
+    assert script_warnings.hide_failures(["sh", "-c", script])
+    assert script_warnings.hide_failures(["nice", "/bin/bash", "-lc", script])
+    assert not script_warnings.hide_failures(["bash", "-o", "pipefail", "-c", script])
+    assert not script_warnings.hide_failures(["bash", "-c", f"set -euo pipefail; {script}"])
+    assert not script_warnings.hide_failures(["grep", "-c", script])
 
 
 @pytest.mark.parametrize(
     "script", ["a || b", "a 'x|y' \"|\" \\|", "a # | b", "a >| b", "case $x in a|b) c;; d|e) f;; esac", "a $((1|2))"]
 )
 def test_other_bars_are_no_pipeline(script):
-    assert not pipelines.hide_failures(["sh", "-c", script])
+    assert not script_warnings.hide_failures(["sh", "-c", script])
 
 
 @pytest.mark.parametrize(
@@ -61,5 +61,5 @@ def test_a_file_is_missed_only_for_a_worker_of_the_same_server(tmp_path, monkeyp
     ],
 )
 def test_a_script_is_warned_of_if_its_shell_changes_its_meaning(shell, script, warning):
-    found = pipelines.warnings([*shell.split(), "-c", script])
+    found = script_warnings.warnings([*shell.split(), "-c", script])
     assert [warning in each for each in found] == ([True] if warning else [])

@@ -5,7 +5,7 @@ from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import make_url
 
 from app import settings
-from deploy.shards.addresses import Addresses
+from deploy.server.shards.addresses import Addresses
 
 
 def parameters(url):

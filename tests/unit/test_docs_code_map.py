@@ -13,7 +13,7 @@ PAGE = (ROOT / "docs/architecture.md").read_text()
 def contract_layers(folder):
     """Return the names in each layer of a folder, from the top."""
     for contract in CONTRACTS:
-        if contract.get("containers") == [folder]:
+        if contract.get("containers") == [folder.replace("/", ".")]:
             return [set(re.findall(r"\w+", layer)) for layer in contract["layers"]]
     layers = [set(re.findall(rf"\b{folder}\.(\w+)", layer)) for layer in CONTRACTS[0]["layers"]]
     return [layer for layer in layers if layer]
@@ -25,7 +25,7 @@ def map_rows(folder):
     return [re.findall(r"`(\w+)`", cell) for cell in re.findall(r"^\| (\**`[^|]+) \|", section, re.MULTILINE)]
 
 
-@pytest.mark.parametrize("folder", ["app", "workers", "web", "deploy"])
+@pytest.mark.parametrize("folder", ["app", "workers", "web", "deploy/server"])
 def test_the_map_lists_every_name_of_the_contract_in_its_order(folder):
     depths = {name: depth for depth, layer in enumerate(contract_layers(folder)) for name in layer}
     listed = [name for row in map_rows(folder) for name in row]

@@ -19,11 +19,11 @@ FOLDERS = (*PACKAGES, ".ci", ".github", "alembic", "docs", "examples", "requirem
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
 PARSERS = {
-    "backup": "deploy/backup.py",
+    "backup": "deploy/server/backups/backup.py",
     "bench": "tests/bench/__main__.py tests/bench/interfaces/selection.py",
     "drill": "tests/drill/__main__.py tests/drill/machines/command.py",
-    "restore": "deploy/restore.py",
-    "server": "deploy/local_server.py",
+    "restore": "deploy/server/backups/restore.py",
+    "server": "deploy/server/commands/local_server.py",
 }
 """The files that declare the options of each script."""
 

@@ -78,7 +78,7 @@ class SlowHandler(logging.Handler):
 logging.getLogger().addHandler(SlowHandler())
 forks.prepare(celery.Celery(broker="memory://"))
 for _ in range(2):  # the first fork must release the handler
-    log = logging.getLogger("punctual.celery.reporting.sender")
+    log = logging.getLogger("punctual.celery.worker.beside.sender")
     threading.Thread(target=log.warning, args=["text"], daemon=True).start()
     assert has_begun.acquire(timeout=20)
     if not os.fork():

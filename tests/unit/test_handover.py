@@ -11,7 +11,7 @@ import pytest
 from celery.utils.saferepr import saferepr
 
 from app.arguments import causes, placeholders
-from app.tasks.checks import advice as task_advice
+from app.tasks.warnings import advice as task_advice
 from punctual import PermanentFailure, context
 from punctual.execution import results
 

@@ -10,7 +10,7 @@ import psutil
 import pytest
 from support.stores import ROOT, poll
 
-from punctual.celery.reporting.worker_state import WorkerState
+from punctual.celery.worker.beside.worker_state import WorkerState
 
 PROGRAM = """
 import json, os, socket, sys, threading, celery, punctual.celery

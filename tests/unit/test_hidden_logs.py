@@ -16,7 +16,7 @@ from celery.utils.log import LoggingProxy
 from django.utils import log as django_log
 
 from punctual import context
-from punctual.celery.reporting import capture
+from punctual.celery.execution import capture
 from punctual.execution.log_copy import LEFT_OUT
 
 SECRET = "hunter2"

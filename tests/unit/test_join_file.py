@@ -14,10 +14,10 @@ from cryptography import x509
 
 from app.redis import private_authority
 from app.settings import Settings, hints
-from deploy.doctor import joined_machine
-from deploy.joining import certificates, join_file, names, ports, register
-from deploy.local import data_folder
-from deploy.local.supervisor import StartError
+from deploy.server.commands.doctor import joined_machine
+from deploy.server.folder import data_folder, machine_names
+from deploy.server.joining import certificates, join_file, ports, register
+from deploy.server.supervisor import StartError
 
 AUTHORITY, KEY = certificates.create_authority()
 FILE = join_file.JoinFile(
@@ -86,13 +86,13 @@ def test_a_file_cannot_change_other_settings():
     [("Server.Example.com.", "server.example.com"), ("[2001:DB8::0001]", "2001:db8::1"), ("10.0.0.1", "10.0.0.1")],
 )
 def test_addresses_are_normalized(typed, address):
-    assert names.parse_address(typed) == address
+    assert machine_names.parse_address(typed) == address
 
 
 @pytest.mark.parametrize("typed", ["https://a.example", "a.example:7432", "0.0.0.0", "10.0.1", "a b", "a,b", "root@a"])
 def test_an_address_must_be_only_a_host(typed):
     with pytest.raises(StartError, match="without a scheme or a port"):
-        names.parse_address(typed)
+        machine_names.parse_address(typed)
 
 
 @pytest.mark.parametrize(

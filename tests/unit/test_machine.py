@@ -12,7 +12,7 @@ from support.stores import poll
 
 from app import machine
 from app.monitoring import bottlenecks
-from deploy.local import start_report
+from deploy.server.running import start_report
 from workers import memory_kills
 from workers.event_loop import resources
 from workers.pool import loads, sizing

@@ -41,7 +41,7 @@ def _copied_results(monkeypatch, tmp_path):
         shutil.copy(getattr(store, name), copy)
         monkeypatch.setattr(store, name, copy)
         store_on_this_machine(copy)
-    monkeypatch.setattr("deploy.local.supervisor.interrupts.interrupt_on_signal", lambda: None)
+    monkeypatch.setattr("deploy.server.supervisor.interrupts.interrupt_on_signal", lambda: None)
 
 
 @pytest.fixture

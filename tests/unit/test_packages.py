@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from deploy.local.databases import packages, postgres_tools
-from deploy.local.supervisor import StartError
+from deploy.server.stores import packages, postgres_tools
+from deploy.server.supervisor import StartError
 
 BOTH = [packages.postgresql(), packages.REDIS]
 CREATES_POSTGRES = """

@@ -21,8 +21,8 @@ from app.schedules.recurrence import cron
 from app.secret_search import Search
 from app.secret_search.stream import MaskedStream
 from app.settings.own_secrets import Secret
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.server.folder import settings_file
+from deploy.server.supervisor import StartError
 from punctual.cli import typed_times
 from punctual.cli.importers import crontab
 from punctual.execution import output

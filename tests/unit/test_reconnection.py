@@ -10,7 +10,7 @@ from kombu import Connection
 from kombu.exceptions import OperationalError
 from kombu.transport import memory
 
-from punctual.celery import reconnection
+from punctual.celery.shared import reconnection
 
 
 class OwnConsumer(Consumer):

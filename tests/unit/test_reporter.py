@@ -16,12 +16,12 @@ from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from kombu.utils.limits import TokenBucket
 from support.relays import relay  # noqa: F401 - a fixture
 
-from punctual.celery import executions
-from punctual.celery.reporting import worker_state
-from punctual.celery.reporting.capture import OutputHandler
-from punctual.celery.reporting.reporter import Reporter
-from punctual.celery.reporting.reports import HEADER
-from punctual.celery.reporting.sender import Sender
+from punctual.celery.execution import executions
+from punctual.celery.execution.capture import OutputHandler
+from punctual.celery.shared.reports import HEADER
+from punctual.celery.worker.beside import worker_state
+from punctual.celery.worker.beside.sender import Sender
+from punctual.celery.worker.reporter import Reporter
 
 
 @pytest.fixture

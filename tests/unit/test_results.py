@@ -18,7 +18,7 @@ import pytest
 from django.db.models import QuerySet
 from django.utils.functional import SimpleLazyObject, lazystr
 
-from punctual.celery.reporting import reports
+from punctual.celery.shared import reports
 from workers.attempt import outcomes
 
 SECRET = "hunter2-hunter2"

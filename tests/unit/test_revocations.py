@@ -7,8 +7,8 @@ import pytest
 from celery import Celery, signals
 from celery.worker import state
 
-from punctual.celery import revocations
-from punctual.celery.reporting.reports import HEADER
+from punctual.celery.shared.reports import HEADER
+from punctual.celery.worker import revocations
 
 
 @pytest.fixture

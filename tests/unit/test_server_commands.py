@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from deploy import launcher
-from deploy.locations import ROOT
+from deploy.server.locations import ROOT
 from punctual.cli.__main__ import COMMANDS
 
 BLANKS = ("", " ", "\t\n", "\N{NO-BREAK SPACE}", "\N{ZERO WIDTH SPACE}")

@@ -7,7 +7,7 @@ import pytest
 
 from app.arguments import placeholders, shifts
 from app.db import placeholder_texts
-from app.tasks.checks import advice as task_advice
+from app.tasks.warnings import advice as task_advice
 from punctual import CurrentRun
 
 SLOT = datetime(2025, 3, 31, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))

@@ -6,7 +6,7 @@ import pytest
 
 from app import errors, settings
 from app.models import Task
-from app.tasks.columns import merge
+from app.tasks.fields.columns import merge
 
 NOW = datetime(2026, 11, 21, 12, 0, tzinfo=UTC)
 DAY = timedelta(days=1)

@@ -9,7 +9,8 @@ import pytest
 from app import settings
 from app.messages import RunReference
 from app.runs import terminal_pipe
-from deploy.local import data_folder, run_lines
+from deploy.server.folder import data_folder
+from deploy.server.running.children import run_lines
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from app.arguments import variables
-from punctual.celery.reporting import capture
+from punctual.celery.execution import capture
 from punctual.cli import param_types
 from punctual.cli.importers import crontab
 from punctual.execution import results

@@ -1,6 +1,6 @@
 """When a connected app sends a report again."""
 
-from punctual.celery.reporting.unanswered import MAX_MESSAGES, MAX_PAUSE, MAX_REPEATS, REPEAT_AFTER, Unanswered
+from punctual.celery.worker.beside.unanswered import MAX_MESSAGES, MAX_PAUSE, MAX_REPEATS, REPEAT_AFTER, Unanswered
 
 ENDED = {"kind": "succeeded", "run": {"run": "a"}}
 

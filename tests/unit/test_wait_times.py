@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from app.upstream import times
+from app.pipelines import times
 
 BERLIN = "Europe/Berlin"
 MONDAY = datetime(2090, 1, 2, 2, tzinfo=UTC)

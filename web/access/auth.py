@@ -15,9 +15,8 @@ from app.access import api_keys
 from app.access.actors import Actor
 from app.db import replica
 from app.enums import Role, Via
-from web.access import identity, sessions
+from web.access import identity, routes, sessions
 from web.oidc import config as oidc_config
-from web.shards import routes
 
 API = "/api/v1/"
 PAGES = "ui"

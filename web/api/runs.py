@@ -15,14 +15,14 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, schemas, shards
 from app.access.actors import Actor
-from app.bulk_runs import cancellations, retries
 from app.db import run_conditions
 from app.enums import OPEN, RunState
 from app.process import deadline
 from app.queries.output import whole_text
 from app.runs import transitions
 from app.shards import sessions
-from app.tasks.checks import near_misses
+from app.tasks.actions import bulk_cancellations, bulk_retries
+from app.tasks.warnings import near_misses
 from punctual.text import wording
 from web.access import auth
 from web.blueprint import ETAG, Blueprint
@@ -166,7 +166,7 @@ def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[near_misses.Star
     inherits `planned_for` and the upstream result. The task keeps its arguments.
     """
     with auth.transaction() as session:
-        run = retries.retry_one(session, db.now(session), run_id, **fields, tag=query["tag"])
+        run = bulk_retries.retry_one(session, db.now(session), run_id, **fields, tag=query["tag"])
         started = near_misses.of_run(session, run)
     return started, tag(run)
 
@@ -175,7 +175,7 @@ def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[near_misses.Star
 @blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(bulk_schemas.RetryManySchema)
 @blp.response(200, bulk_schemas.RetriedSchema)
-def retry_many(query: Fields, fields: Fields) -> retries.RetryResult:
+def retry_many(query: Fields, fields: Fields) -> bulk_retries.RetryResult:
     """Retry up to 10,000 failed runs, oldest first.
 
     Due runs stay on time meanwhile. Repeating the request retries no run twice.
@@ -188,13 +188,13 @@ def retry_many(query: Fields, fields: Fields) -> retries.RetryResult:
 @blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(bulk_schemas.CancelManySchema)
 @blp.response(200, bulk_schemas.CancelledSchema)
-def cancel_many(query: Fields, fields: Fields) -> cancellations.CancelResult:
+def cancel_many(query: Fields, fields: Fields) -> bulk_cancellations.CancelResult:
     """Cancel up to 1,000 runs that have not ended.
 
     At least one filter is required.
     """
     is_dry = bulk_schemas.pop_dry_run(query, fields)
-    return shard_bulk.change_runs(partial(cancellations.cancel, **fields, dry_run=is_dry), is_dry=is_dry)
+    return shard_bulk.change_runs(partial(bulk_cancellations.cancel, **fields, dry_run=is_dry), is_dry=is_dry)
 
 
 def tag(run: models.Run) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 from app import errors
 from app.schemas.tasks import MAX_ARGUMENTS, MAX_LABELS, MAX_SCHEDULE
-from app.tasks.bulk import MAX_BULK
+from app.tasks.actions.bulk import MAX_BULK
 
 MAX_MARKS = MAX_ARGUMENTS + 2 * MAX_SCHEDULE
 """More brackets and commas than a valid task, or the list around the tasks, can have."""

@@ -5,11 +5,11 @@ from typing import Any
 import marshmallow as ma
 from marshmallow import fields, validate
 
-from app.bulk_runs import retries
 from app.enums import OPEN, RunState, TaskState
 from app.schemas import PauseSchema, Schema
 from app.schemas.fields import Boolean, Choice, Number, Time, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
+from app.tasks.actions import bulk_retries
 from punctual.text import blanks
 from web.schemas.common import Labels, TaskId, YesNo
 
@@ -184,7 +184,9 @@ class RetriedSchema(WarningsSchema, ResultSchema):
     """The result of a bulk retry."""
 
     runs = fields.Integer(metadata={"description": "Number of retried runs, or of matching runs for a dry run."})
-    more = fields.Boolean(metadata={"description": f"Whether there are more than these {retries.MAX_RUNS:,} runs."})
+    more = fields.Boolean(
+        metadata={"description": f"Whether there are more than these {bulk_retries.MAX_RUNS:,} runs."}
+    )
     repeated = fields.Integer(
         metadata={"description": "Only for a dry run: how many of these runs `skip_repeated` would leave out."}
     )

@@ -1,1 +1,1 @@
-"""How requests use shards: `routes` chooses one, and `bulk` and `imports` visit several."""
+"""How requests use shards: `web.access.routes` chooses one, and these modules visit several."""

@@ -13,16 +13,15 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import db, errors, shards
-from app.bulk_runs import cancellations, retries
 from app.models import Task
 from app.shards import availability
-from app.tasks import bulk, chains
-from web.access import auth
-from web.shards import routes
+from app.tasks.actions import bulk, bulk_cancellations, bulk_retries
+from app.tasks.timing import chains
+from web.access import auth, routes
 
 Result = TypeVar("Result")
 Step = Callable[[Session, datetime], Result]
-RunsResult = TypeVar("RunsResult", retries.RetryResult, cancellations.CancelResult)
+RunsResult = TypeVar("RunsResult", bulk_retries.RetryResult, bulk_cancellations.CancelResult)
 
 INTERRUPTED = "The request was interrupted, and may have changed some shards. Repeat it for the rest."
 
@@ -73,15 +72,15 @@ def change_runs(step: Step[RunsResult], *, is_dry: bool = False) -> RunsResult:
         return in_one(routes.EVERYWHERE, step)
     results = in_each(step)
     united: dict[str, Any] = {"runs": sum(each.runs for each in results), "more": any(each.more for each in results)}
-    if isinstance(results[0], retries.RetryResult):
+    if isinstance(results[0], bulk_retries.RetryResult):
         united["warnings"] = list(dict.fromkeys(text for each in results for text in getattr(each, "warnings", ())))
     return replace(results[0], **united)
 
 
-def retry_runs(*, per_second: float | None = None, dry_run: bool = False, **options: Any) -> retries.RetryResult:
+def retry_runs(*, per_second: float | None = None, dry_run: bool = False, **options: Any) -> bulk_retries.RetryResult:
     """Retry runs. Each shard gets its share of the rate."""
     share = per_second and per_second / shards.count()
-    return change_runs(partial(retries.retry, per_second=share, dry_run=dry_run, **options), is_dry=dry_run)
+    return change_runs(partial(bulk_retries.retry, per_second=share, dry_run=dry_run, **options), is_dry=dry_run)
 
 
 def delete_tasks(filters: Mapping[str, Any], *, is_dry: bool = False) -> bulk.BulkResult:

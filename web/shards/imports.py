@@ -24,15 +24,14 @@ from app.access import actors, api_keys
 from app.across_shards import copies, routing
 from app.messages import UPSTREAM_WAIT
 from app.models import JSON, SourceEntry, Task
+from app.pipelines import awaited
 from app.shards import followers, sessions
-from app.tasks import chains
 from app.tasks.calendars import calendars
 from app.tasks.import_export import definitions
-from app.upstream import awaited
+from app.tasks.timing import chains
 from punctual import chain_order
-from web.access import auth
+from web.access import auth, routes
 from web.shards import bulk as shard_bulk
-from web.shards import routes
 
 Fields = Mapping[str, Any]
 

@@ -17,7 +17,7 @@ from app.enums import Health, Reason, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, error_pages, nodes
 from app.schedules import policies, timezones
-from app.tasks import manual
+from app.tasks.timing import manual
 from punctual import schedule_types
 from punctual.execution import tracebacks
 from punctual.text import wording

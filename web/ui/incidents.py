@@ -11,14 +11,14 @@ import marshmallow as ma
 from sqlalchemy.orm import Session
 
 from app import db, errors, queries, schemas
-from app.bulk_runs import retries
-from app.bulk_runs.retries import Selection
 from app.enums import Health, IncidentKind, RunState
 from app.models import Incident
 from app.monitoring import causes, dismissals
 from app.notifications import deliveries
 from app.queries import IncidentGroup, TaskHealth
 from app.queries.previews import incident_was_open
+from app.tasks.actions import bulk_retries
+from app.tasks.actions.bulk_retries import Selection
 from web.access import auth
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
@@ -172,7 +172,7 @@ def _selection(group: IncidentGroup) -> Selection | None:
 
 def failed_runs(session: Session, selections: Sequence[Selection]) -> list[FailedRuns]:
     """Return the number of failed runs in each selection."""
-    counts = retries.count(session, selections)
+    counts = bulk_retries.count(session, selections)
     return [
         FailedRuns(number=count.runs, repeated=count.repeated, filters=_filters(selection))
         for count, selection in zip(counts, selections, strict=True)

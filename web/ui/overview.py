@@ -17,12 +17,12 @@ from app.enums import Health, RunState, TaskState
 from app.json_values import format_time
 from app.monitoring import nodes
 from app.monitoring.statistics import durations, rollups
+from app.problems import diagnosis
+from app.problems.problem import Problem
 from app.queries import obstacles, visible_runs
 from app.queries.incidents import AffectedTasks
 from app.runs import limits
 from app.tasks.calendars import calendars
-from app.tasks.system import diagnosis
-from app.tasks.system.problem import Problem
 from web.access import auth
 from web.incoming import lists
 from web.ui import charts, incidents, overview_rows, previews, rendering

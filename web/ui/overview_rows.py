@@ -7,8 +7,8 @@ from uuid import UUID
 from app import queries
 from app.enums import Health, ObstacleKind, TaskState
 from app.monitoring import causes
-from app.tasks.system import diagnosis
-from app.tasks.system.problem import Part, Problem
+from app.problems import diagnosis
+from app.problems.problem import Part, Problem
 from web.ui import incidents
 
 

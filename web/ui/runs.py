@@ -13,7 +13,6 @@ import flask
 from sqlalchemy.orm import Session
 
 from app import clock, db, errors, models, queries, schemas
-from app.bulk_runs import cancellations, retries
 from app.enums import OPEN, Action, Role, RunState
 from app.json_values import format_time
 from app.models import Run
@@ -23,8 +22,10 @@ from app.queries.output import whole_text
 from app.runs import other_arguments, transitions
 from app.schedules import timezones
 from app.schemas.fields import Choice, Text
-from app.tasks import chains, lifecycle
-from app.tasks.checks import consequences, near_misses
+from app.tasks import lifecycle
+from app.tasks.actions import bulk_cancellations, bulk_retries
+from app.tasks.timing import chains
+from app.tasks.warnings import consequences, near_misses
 from web.access import auth
 from web.incoming import lists
 from web.schemas import common as web_schemas
@@ -110,7 +111,7 @@ def all_runs() -> flask.Response:
             for name in COUNTED_TABS
         }
         if tab == "failed" and auth.may(Role.OPERATOR):
-            matching = retries.count_matching(session, **_filters(run_filters))
+            matching = bulk_retries.count_matching(session, **_filters(run_filters))
     periods = [(name, format_time(now - period)) for name, period in PERIODS.items()]
     return page(
         "runs",
@@ -222,7 +223,7 @@ def retry_run(run_id: UUID) -> flask.Response:
     with auth.transaction() as session:
         fields = run_dialog.read(session, queries.run(session, run_id).run.task_id)
         session.expunge_all()  # the retry must read the run after locking it
-        started = retries.retry_one(session, db.now(session), run_id, **fields).id
+        started = bulk_retries.retry_one(session, db.now(session), run_id, **fields).id
     task_actions.flash_run_warnings(started)
     if started == run_id:
         return redirect_back("Retry started.", _address(run_id))
@@ -248,7 +249,7 @@ def save_arguments(run_id: UUID) -> flask.Response:
 @blp.post("/runs/cancel")
 def cancel_runs() -> flask.Response:
     """Cancel the selected runs, or all open runs that match the filters in the address."""
-    result = shard_bulk.change_runs(partial(cancellations.cancel, **_selected()))
+    result = shard_bulk.change_runs(partial(bulk_cancellations.cancel, **_selected()))
     return redirect_back(_done(result), flask.url_for("ui.all_runs"))
 
 
@@ -263,8 +264,8 @@ def _selected() -> dict[str, Any]:
     return _filters(_in_tab(filters, filters.get("state"), {})) | {"as_of": previews.as_of()}
 
 
-def _done(result: retries.RetryResult | cancellations.CancelResult) -> str:
-    is_retry = isinstance(result, retries.RetryResult)
+def _done(result: bulk_retries.RetryResult | bulk_cancellations.CancelResult) -> str:
+    is_retry = isinstance(result, bulk_retries.RetryResult)
     if not result.runs:
         return NONE_RETRIED if is_retry else NONE_CANCELLED
     verb = "Retrying" if is_retry else "Cancelling"

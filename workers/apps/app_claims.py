@@ -16,12 +16,11 @@ from app.broker.apps import deferred_inbox, run_signatures
 from app.runs.apps import app_claims, resends
 from app.runs.apps.app_claims import AppClaim
 from app.shards import availability
-from app.tasks import deferred
+from app.tasks.actions import deferred
 from app.telemetry import outages
-from punctual.celery import canvas
-from punctual.celery.calling.sending import Step
-from punctual.celery.claiming import claims
-from punctual.celery.claiming.claims import Answer
+from punctual.celery.shared import canvas, claims
+from punctual.celery.shared.claims import Answer
+from punctual.celery.shared.sending import Step
 from workers.apps import app_changes, app_inquiries, app_sending, shard_calls
 
 Fields = dict[str, Any]

@@ -6,8 +6,8 @@ from itertools import chain
 from typing import Any
 
 from app import db, errors, shards
+from app.schedule_sync import entries, gates, identities, leases, unsent_runs
 from app.shards import availability
-from app.sources import entries, gates, identities, leases, unsent_runs
 
 Fields = dict[str, Any]
 

@@ -18,8 +18,9 @@ from app.broker import celery_app, queue_names
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import nodes
-from app.runs.apps import external, resends
-from punctual.celery.reporting.reports import MARKER_HEADER
+from app.runs.apps import resends
+from app.runs.attempts import external
+from punctual.celery.shared.reports import MARKER_HEADER
 
 Fields = dict[str, Any]
 

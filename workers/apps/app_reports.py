@@ -25,13 +25,12 @@ from app.enums import Reason
 from app.messages import RunReference
 from app.monitoring import offers
 from app.runs import attempts, expiry, output
-from app.runs.apps import app_claims, external, resends
-from app.runs.attempts import Verdict
+from app.runs.apps import app_claims, resends
+from app.runs.attempts import Verdict, external
 from app.shards import sessions
-from app.tasks import queues
-from punctual.celery import canvas
-from punctual.celery.claiming import claims
-from punctual.celery.reporting.reports import REPORT
+from app.tasks.fields import queues
+from punctual.celery.shared import canvas, claims
+from punctual.celery.shared.reports import REPORT
 from workers.apps import app_queues, remote_api, shard_calls
 from workers.attempt import outcomes
 from workers.node import announcements

@@ -1,4 +1,4 @@
-"""Answers a connected app that sends the call of a run itself, see `punctual.celery.calling.sending`."""
+"""Answers a connected app that sends the call of a run itself, see `punctual.celery.shared.sending`."""
 
 import logging
 from dataclasses import replace
@@ -16,10 +16,11 @@ from app.dispatch import outbox
 from app.enums import Trigger
 from app.messages import RunReference
 from app.runs import run_messages
-from app.runs.apps import app_sending, external
-from punctual.celery.calling import sending
-from punctual.celery.calling.sending import Step
-from punctual.celery.claiming.claims import Answer
+from app.runs.apps import app_sending
+from app.runs.attempts import external
+from punctual.celery.shared import sending
+from punctual.celery.shared.claims import Answer
+from punctual.celery.shared.sending import Step
 from punctual.exceptions import MAX_DELAY
 from workers.attempt import outcomes
 

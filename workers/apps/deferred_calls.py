@@ -16,7 +16,7 @@ from app.broker.apps import deferred_inbox
 from app.broker.apps.deferred_calls import DeferredCall
 from app.broker.celery_app import celery_app
 from app.enums import Role, Via
-from app.tasks import deferred
+from app.tasks.actions import deferred
 from app.telemetry import outages
 
 RETRY_INTERVAL = 2.0

@@ -28,8 +28,10 @@ from app.models import Run
 from app.schemas.fields import Text, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
-from app.tasks import extra_runs, lifecycle, sent_back
-from app.tasks.checks import argument_warnings
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
+from app.tasks.fields import sent_back
+from app.tasks.warnings import argument_warnings
 from punctual.errors import error_lines
 from workers.apps import shard_calls
 

@@ -17,7 +17,7 @@ from celery.exceptions import Ignore
 
 from app import errors, messages
 from app.broker.celery_app import celery_app
-from punctual.celery.reporting.reports import REPORT
+from punctual.celery.shared.reports import REPORT
 
 NAMES = (REPORT, messages.RECORD_SUCCESS, messages.RECORD_FAILURE)
 

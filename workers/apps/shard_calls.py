@@ -16,7 +16,7 @@ from app.broker import celery_app
 from app.broker.apps import deferred_inbox
 from app.messages import CALLS_QUEUE, RunReference
 from app.shards import availability
-from punctual.celery.calling.sending import Step
+from punctual.celery.shared.sending import Step
 
 Fields = dict[str, Any]
 

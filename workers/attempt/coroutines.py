@@ -11,7 +11,7 @@ from typing import Any
 
 from celery.exceptions import SoftTimeLimitExceeded
 
-from punctual.celery import coroutines
+from punctual.celery.execution import coroutines
 from punctual.execution import endings
 
 SIGNALS = (signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2)

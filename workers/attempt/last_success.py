@@ -10,7 +10,7 @@ from app import db
 from app.arguments.last_values import LastValues, RunWithValues
 from app.runs import last_successes
 from punctual import CurrentRun, LastSuccess
-from punctual.celery import coroutines
+from punctual.celery.execution import coroutines
 from punctual.execution import excerpts
 from workers.attempt import local_times
 

@@ -18,7 +18,7 @@ from app.runs import attempts
 from app.runs.attempts import Failure, failures
 from app.telemetry import metrics
 from punctual import exceptions
-from punctual.celery.reporting import reports
+from punctual.celery.shared import reports
 from punctual.execution import output as output_text
 from punctual.execution import results
 from workers import programs

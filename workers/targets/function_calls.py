@@ -1,4 +1,4 @@
-"""Calls a function with a project's own Python, for projects and `shell.run`. See `punctual.execution.own_python`."""
+"""Calls a function with a project's own Python, for projects and `shell.run`. See `punctual.own_python`."""
 
 import asyncio
 import dataclasses
@@ -15,7 +15,7 @@ from typing import Any
 import punctual
 from app import errors, redaction, secrets
 from punctual.execution import excerpts, results
-from punctual.execution.own_python import LAUNCHER, MARKS, OUTCOME, PYTHON_ADVICE, REQUEST, RUN, SCRIPT, STACK
+from punctual.own_python import LAUNCHER, MARKS, OUTCOME, PYTHON_ADVICE, REQUEST, RUN, SCRIPT, STACK
 from punctual.types import Json
 from workers.attempt import output, run_context
 from workers.attempt.tracebacks import RemoteError

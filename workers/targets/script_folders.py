@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import punctual
-from punctual.execution import own_python
+from punctual import own_python
 from workers import programs
 from workers.attempt import output
 from workers.targets.commands import ProgramFailed

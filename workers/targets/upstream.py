@@ -14,8 +14,8 @@ from app import settings
 from app.broker.celery_app import celery_app
 from app.json_values import format_time
 from app.messages import UPSTREAM_WAIT
-from app.upstream import awaited, polling, results
-from app.upstream.polling import Wait
+from app.pipelines import awaited, polling, results
+from app.pipelines.polling import Wait
 from workers.attempt import outcomes, output, run_context
 
 POLL_INTERVAL = 3.0

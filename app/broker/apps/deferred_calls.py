@@ -13,7 +13,7 @@ from sqlalchemy import select
 from app import db, json_values, messages, redaction
 from app.models import Task
 from punctual.celery.deferring.deferred_queue import MAX_HEADERS
-from punctual.celery.reporting.reports import HIDDEN, IS_DEFERRED, REVOKED_HEADER
+from punctual.celery.shared.reports import HIDDEN, IS_DEFERRED, REVOKED_HEADER
 
 MAX_NAME = 255
 """Bytes of a name or an id, as AMQP allows."""
@@ -69,7 +69,7 @@ class DeferredCall(BaseModel):
         return cls.model_construct(**json.loads(text))
 
     def as_revoked(self) -> Self:
-        """Return the call with headers that make any worker drop it at once, see `punctual.celery.revocations`."""
+        """Return the call with headers that make any worker drop it, see `punctual.celery.worker.revocations`."""
         return self.model_copy(
             update={"headers": self.headers | {"eta": None, "expires": LONG_AGO, REVOKED_HEADER: True}}
         )

@@ -20,7 +20,7 @@ Name = Annotated[str, Field(max_length=255, pattern=r"^[ -~]*$")]
 
 
 class SentCall(BaseModel):
-    """A message as `punctual.celery.calling.beat_calls` describes it."""
+    """A message as `punctual.celery.shared.beat_calls` describes it."""
 
     body: str
     """In Base64, because the app may use any serializer."""

@@ -1,6 +1,6 @@
 """The claims of connected apps. Of all copies of a message, only the one with the first claim executes.
 
-The id of a claim begins with the position of its message in the attempt, see `punctual.celery.claiming.claims`. So
+The id of a claim begins with the position of its message in the attempt, see `punctual.celery.shared.claims`. So
 the message of a `self.retry` takes the attempt over from earlier messages, and its copies cannot.
 """
 
@@ -19,9 +19,10 @@ from app.enums import CLAIMABLE, Reason, RunState, TaskState
 from app.messages import MAX_TIMEOUT, RunReference
 from app.models import Run, Task
 from app.runs import attempts, expiry, limits, slow_claims
-from app.runs.apps import external, resends
-from punctual.celery.claiming import claims
-from punctual.celery.claiming.claims import Answer
+from app.runs.apps import resends
+from app.runs.attempts import external
+from punctual.celery.shared import claims
+from punctual.celery.shared.claims import Answer
 
 STOPPED_ERROR = {"type": "Cancelled", "message": "The run was cancelled before its next try.", "traceback": None}
 

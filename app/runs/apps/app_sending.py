@@ -1,4 +1,4 @@
-"""Runs whose call a connected app sends itself, see `punctual.celery.calling.sending`.
+"""Runs whose call a connected app sends itself, see `punctual.celery.shared.sending`.
 
 Only one claim of an attempt may call `apply_async`, because that takes locks and writes records. The run stays queued,
 and its message is claimed like any other. `app.runs.apps.resends` repeats that message if it is lost.

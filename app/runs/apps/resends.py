@@ -21,7 +21,7 @@ from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
 from app.models import AppQueue, Node, Run, Target, Task
 from app.monitoring import clients
 from app.runs import attempts, expiry
-from app.runs.apps import external
+from app.runs.attempts import external
 
 OVERDUE_AFTER = timedelta(seconds=3)
 """Time after which the sweep sends a run again that no worker holds."""

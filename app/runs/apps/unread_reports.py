@@ -17,7 +17,7 @@ from app.db import run_conditions
 from app.enums import Catchup, NodeKind, Overlap, Reason, RunState, Trigger, Wait
 from app.models import Node, Run, TaskLike
 from app.monitoring import broker_outages, nodes
-from app.runs.apps import external
+from app.runs.attempts import external
 from app.schedules import policies
 from app.telemetry import metrics
 from punctual import schedule_types

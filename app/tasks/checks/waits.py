@@ -16,8 +16,8 @@ from app.access import actors
 from app.messages import NAMES_TASKS, UPSTREAM_WAIT
 from app.models import Task
 from app.obstacles import waits as wait_obstacles
-from app.upstream import awaited, times
-from app.upstream.awaited import Scope
+from app.pipelines import awaited, times
+from app.pipelines.awaited import Scope
 from punctual._time_limits import WAIT_TIMEOUT
 
 

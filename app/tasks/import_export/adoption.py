@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from app.models import Task
-from app.tasks.one_time import is_one_time
+from app.tasks.timing.one_time import is_one_time
 
 Fields = Mapping[str, Any]
 

@@ -22,11 +22,12 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Calendar, Limit, Run, Task
 from app.runs import last_successes
 from app.schedules import history
-from app.tasks import chains, columns
 from app.tasks.calendars import calendars
+from app.tasks.fields import columns
 from app.tasks.history import versions
 from app.tasks.import_export import outcomes
-from app.tasks.one_time import is_one_time
+from app.tasks.timing import chains
+from app.tasks.timing.one_time import is_one_time
 from punctual.errors import error_lines
 
 Line = dict[str, Any]

@@ -19,11 +19,13 @@ from app.monitoring import nodes, releases
 from app.runs import last_successes
 from app.schedules import history, policies
 from app.schedules.calendars import working_days
-from app.tasks import chains, columns, lifecycle, sent_back
+from app.tasks import lifecycle
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
+from app.tasks.fields import columns, sent_back
 from app.tasks.import_export import outcomes
-from app.tasks.one_time import is_one_time
+from app.tasks.timing import chains
+from app.tasks.timing.one_time import is_one_time
 from punctual import schedule_types
 from punctual.errors import by_field, error_lines
 

@@ -17,8 +17,8 @@ from app.models import Run, Task
 from app.runs import expiry, kept_slots, transitions
 from app.runs.apps import resends
 from app.schedules import counting, policies
-from app.tasks import chains, one_time
 from app.tasks.calendars import retiming
+from app.tasks.timing import chains, one_time
 from punctual import schedule_types
 
 

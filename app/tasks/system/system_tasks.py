@@ -16,7 +16,7 @@ from app.dispatch import positions
 from app.enums import TaskState
 from app.messages import DEFAULT_QUEUE, SYSTEM_PREFIX
 from app.models import Task
-from app.tasks import columns
+from app.tasks.fields import columns
 
 _SCHEMA = schemas.TaskSchema()
 

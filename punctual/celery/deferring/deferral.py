@@ -15,9 +15,9 @@ from celery.utils.imports import instantiate
 from celery.utils.time import maybe_make_aware
 from kombu.serialization import dumps
 
-from punctual.celery import executions
 from punctual.celery.deferring.deferred_queue import MAX_BODY, MAX_HEADERS, Outbox, Undeferrable
-from punctual.celery.reporting.reports import HEADER, HIDDEN, OUTPUT_HEADER
+from punctual.celery.execution import executions
+from punctual.celery.shared.reports import HEADER, HIDDEN, OUTPUT_HEADER
 from punctual.execution import unwrapping
 from punctual.types import Json
 

@@ -10,7 +10,7 @@ from celery import Celery
 from kombu import Connection, Exchange, Producer, Queue
 from kombu.exceptions import OperationalError
 
-from punctual.celery import failover
+from punctual.celery.shared import failover
 from punctual.types import Json
 
 NAME = "punctual.deferred"

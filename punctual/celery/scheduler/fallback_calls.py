@@ -8,9 +8,9 @@ from typing import Any
 
 from celery import signals
 
-from punctual.celery.calling import beat_calls
 from punctual.celery.scheduler.inquiries import is_connection_error
 from punctual.celery.scheduler.reading.readers import Found, LastRun, Reader
+from punctual.celery.shared import beat_calls
 
 log = logging.getLogger(__name__)
 

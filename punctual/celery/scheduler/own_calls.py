@@ -1,7 +1,7 @@
 """The thread that sends calls through the app's own scheduler, on Punctual's request.
 
 Every process has one, with or without the lease, because each call needs a claim: see
-`punctual.celery.calling.sending`.
+`punctual.celery.shared.sending`.
 """
 
 from datetime import datetime
@@ -10,10 +10,10 @@ from typing import Any
 from celery import Celery
 from celery.utils.time import maybe_make_aware
 
-from punctual.celery.calling import beat_calls, sending
-from punctual.celery.calling.caller import Caller
 from punctual.celery.scheduler import connections
 from punctual.celery.scheduler.reading.readers import Found, Reader
+from punctual.celery.shared import beat_calls, sending
+from punctual.celery.shared.caller import Caller
 from punctual.types import Json
 
 

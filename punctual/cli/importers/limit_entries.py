@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from punctual._http import segment
-from punctual.cli.commands.files import field_types
+from punctual.cli import field_types
 from punctual.cli.console import Console
 from punctual.cli.errors import CliError
 from punctual.converters.drafts import Draft

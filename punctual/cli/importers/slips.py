@@ -5,7 +5,7 @@ import re
 from collections.abc import Collection
 from typing import Any
 
-from punctual.cli.commands.files import field_types
+from punctual.cli import field_types
 from punctual.cli.errors import CliError
 
 KINDS = ("calendar", "limit")

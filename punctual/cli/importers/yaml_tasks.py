@@ -14,8 +14,7 @@ from typing import Any
 
 import yaml
 
-from punctual.cli import param_types
-from punctual.cli.commands.files import field_types
+from punctual.cli import field_types, param_types
 from punctual.cli.errors import CliError
 from punctual.cli.importers import slips, yaml_limits
 from punctual.converters.drafts import Conversion

@@ -6,8 +6,7 @@ from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from punctual.cli import output, times
-from punctual.cli.commands.files import field_types
+from punctual.cli import field_types, output, times
 from punctual.cli.terminal import cells, screen
 from punctual.cli.terminal.cells import Cell, Column
 from punctual.client import ENDED

@@ -15,7 +15,7 @@ from support.store_users import (
 from support.stores import DATABASE, new_database
 
 from app.runs import transitions
-from deploy import backup, restore
+from deploy.server.backups import backup, restore
 
 
 @pytest.mark.parametrize(
@@ -298,7 +298,12 @@ SOURCE_IMPORTS = """
 from datetime import timedelta
 from app import clock, db
 from app.broker.apps import app_queues
-from app.sources import entries, gates, health, leases, retention, saving
+from app.schedule_sync import entries
+from app.schedule_sync import gates
+from app.schedule_sync import health
+from app.schedule_sync import leases
+from app.schedule_sync import retention
+from app.schedule_sync import saving
 now = clock.now()
 later = now + timedelta(days=100)
 item = {"key": "1", "name": "e", "target": "t", "task": {"schedule": {"type": "interval", "every": 60}}, "digest": "d"}
@@ -475,7 +480,8 @@ from app import db, schemas
 from app.messages import RunReference
 from app.monitoring import incidents
 from app.runs import failed_calls, streaks
-from app.tasks import extra_runs, lifecycle
+from app.tasks.actions import extra_runs
+from app.tasks import lifecycle
 
 with db.transaction() as session:
     now = db.now(session)

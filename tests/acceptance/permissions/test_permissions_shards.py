@@ -19,11 +19,10 @@ from support.stores import poll
 
 from app.db import shards
 from app.shards import layout
-from deploy import embedded_stores
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import data_files
-from deploy.shards import links
-from deploy.shards.addresses import Addresses
+from deploy.server.shards import links
+from deploy.server.shards.addresses import Addresses
+from deploy.server.stores import embedded_postgres, embedded_stores
+from deploy.server.supervisor import data_files
 
 pytestmark = pytest.mark.timeout(900)  # the first test includes the creation of all users
 

@@ -32,8 +32,7 @@ from support.store_users import PASSWORDS, PREFIX, connect, create_users, find_r
 from support.stores import poll
 
 from app.db.engine import CONNECT_TIMEOUT
-from deploy import embedded_stores
-from deploy.local.databases import embedded_postgres
+from deploy.server.stores import embedded_postgres, embedded_stores
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 PROCESSES = ("web", "beat", "worker")

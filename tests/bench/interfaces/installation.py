@@ -19,10 +19,9 @@ from sqlalchemy import make_url
 
 from bench import api, environment, local_server
 from bench.interfaces import forms
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import data_files
+from deploy.server import supervisor
+from deploy.server.stores import embedded_postgres, embedded_stores
+from deploy.server.supervisor import data_files
 from punctual import Client
 
 WEB_ROLE = "web"

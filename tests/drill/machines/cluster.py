@@ -18,7 +18,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from deploy.local.supervisor import StartError
+from deploy.server.supervisor import StartError
 from drill import jobs, programs
 from drill.machines import network
 from drill.machines.machine import Machine

@@ -12,7 +12,7 @@ from typing import Any
 
 from manual.measured import machines, store
 
-from deploy.local.supervisor import StartError, interrupts
+from deploy.server.supervisor import StartError, interrupts
 from drill.machines import cluster, network, results
 from drill.machines.scenarios import SCENARIOS
 from drill.machines.trial import Scenario, Trial

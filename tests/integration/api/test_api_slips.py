@@ -10,7 +10,7 @@ from support.api_calls import BASE, GOOD, HOURLY
 from support.incident_rows import report_delay
 from support.slips import BLANKS, populate, stored
 
-from app.tasks import bulk
+from app.tasks.actions import bulk
 from workers.apps import remote_api
 
 NOW = datetime.now(UTC)

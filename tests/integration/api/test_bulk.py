@@ -11,7 +11,7 @@ from app import clock, db, queries
 from app.enums import RunState, Trigger
 from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import bulk
+from app.tasks.actions import bulk
 
 TASKS = "/api/v1/tasks"
 HOURLY = {"type": "interval", "every": 3600, "anchor": "2026-01-01T00:00:00.000Z"}

@@ -10,7 +10,7 @@ from support.chains import after
 from app import clock, db
 from app.access import audit_log
 from app.models import Run, Task
-from app.tasks import bulk
+from app.tasks.actions import bulk
 
 TASKS = "/api/v1/tasks"
 

@@ -13,7 +13,9 @@ from support.run_rows import do
 
 from app import db, errors
 from app.runs import retention
-from app.tasks import bulk, chains, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import bulk
+from app.tasks.timing import chains
 
 
 def item(name, predecessor=None):

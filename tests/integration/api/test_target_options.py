@@ -9,7 +9,7 @@ from support.browsing import form_values_of
 
 from app import db
 from app.models import Task
-from punctual.celery.reporting import sender
+from punctual.celery.worker.beside import sender
 from workers.apps import app_reports
 from workers.attempt.task_class import TargetTask
 from workers.node import announcements

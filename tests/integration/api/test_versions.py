@@ -12,7 +12,8 @@ from app import db, queries
 from app.dispatch import firing
 from app.json_values import format_time
 from app.models import Task
-from app.tasks.history import restoring, versions
+from app.tasks.actions import restoring
+from app.tasks.history import versions
 
 HOUR = timedelta(hours=1)
 FIRST = datetime(2090, 1, 2, 12, tzinfo=UTC)

@@ -17,9 +17,11 @@ from app.broker.apps import run_signatures
 from app.dispatch import outbox
 from app.models import Incident, Run, Task
 from app.runs import expiry, transitions
-from app.runs.apps import external, resends
-from app.tasks import extra_runs, lifecycle
-from punctual.celery.claiming import claims
+from app.runs.apps import resends
+from app.runs.attempts import external
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
+from punctual.celery.shared import claims
 from workers.apps import app_claims, app_reports
 
 CHANNEL = SimpleNamespace(prepare_message=lambda body, priority, kind, _, headers, __: (body, priority, kind, headers))

@@ -14,7 +14,7 @@ from app import db
 from app.broker import celery_app
 from app.messages import RECORD_FAILURE, RECORD_SUCCESS
 from app.models import AuditEntry, Run, SavedResponse, Target, Task
-from punctual.celery.reporting.reports import REPORT
+from punctual.celery.shared.reports import REPORT
 from workers.apps import app_reports, remote_api
 from workers.node import announcements
 

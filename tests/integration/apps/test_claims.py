@@ -16,9 +16,11 @@ from app.dispatch import outbox
 from app.enums import RunState
 from app.models import Attempt, Incident, Limit, Run, Task
 from app.runs import transitions
-from app.runs.apps import external, resends
-from app.tasks import extra_runs, lifecycle
-from punctual.celery.claiming import claims
+from app.runs.apps import resends
+from app.runs.attempts import external
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
+from punctual.celery.shared import claims
 from workers.apps import app_claims, app_reports
 
 

@@ -14,7 +14,7 @@ from app.enums import Reason, RunState
 from app.messages import CALLS_QUEUE, EXTERNAL_GRACE, Message, RunReference
 from app.models import Run, Target
 from app.runs import transitions
-from app.runs.apps import external
+from app.runs.attempts import external
 from app.tasks import lifecycle
 from beat.chores.repairs import Repairs
 

@@ -9,7 +9,7 @@ from app import db, errors
 from app.models import Target, Task
 from app.runs.apps import resends
 from app.tasks import lifecycle
-from punctual.celery.reporting.reports import REPORT
+from punctual.celery.shared.reports import REPORT
 from workers.apps import app_reports, report_inbox
 
 HEARTBEAT = {"kind": "held", "runs": [], "dropped": [], "queues": []}

@@ -8,8 +8,8 @@ from support.callers import signed_in
 
 from app import clock, db, settings
 from app.broker.apps import app_queues
-from app.sources import health, retention
-from app.tasks import queues
+from app.schedule_sync import health, retention
+from app.tasks.fields import queues
 
 API = "/api/v1"
 HOURLY = {"type": "interval", "every": 3600}

@@ -13,7 +13,7 @@ from support.chains import after
 import punctual as package
 from app import clock, db
 from app.models import Task
-from app.tasks import bulk
+from app.tasks.actions import bulk
 from punctual import declarations
 from punctual.cli.importers import upload
 

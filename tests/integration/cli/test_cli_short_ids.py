@@ -139,7 +139,7 @@ def complete(url, line):
 
 
 def test_the_shell_completes_tasks_and_targets_as_quoted_words(url, create, monkeypatch):
-    monkeypatch.setattr("punctual.cli.commands.completion.TIMEOUT", 60)
+    monkeypatch.setattr("punctual.cli.completion.TIMEOUT", 60)
     for name in ("report", "re (a; b)", "more", "re $(date)", "re `date`", "re';date;'", 're";date;"', "re!!"):
         create(name)
     for line in ("tasks run re", "runs output re", "runs list --task re", "tasks create --after re"):

@@ -11,7 +11,7 @@ from sqlalchemy import update
 from app import db
 from app.enums import TaskState
 from app.models import SourceEntry, Task
-from app.tasks import manual
+from app.tasks.timing import manual
 from web.ui.fields import inputs
 
 API = "/api/v1"

@@ -17,9 +17,9 @@ from app import db, errors
 from app.db import engine, pools
 from app.models import Run
 from app.monitoring import bottlenecks, causes
-from deploy import backup
-from deploy.doctor import servers
-from deploy.local.supervisor import StartError
+from deploy.server.backups import backup
+from deploy.server.commands.doctor import servers
+from deploy.server.supervisor import StartError
 
 pytestmark = pytest.mark.real_clock
 

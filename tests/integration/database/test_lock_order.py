@@ -13,12 +13,12 @@ from support.firing import fire
 from support.run_rows import failing
 
 from app import db
-from app.bulk_runs import cancellations
 from app.enums import RunState
 from app.models import Run, Task
 from app.runs import transitions
 from app.runs.attempts import claims, endings
-from app.tasks import bulk, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import bulk, bulk_cancellations
 from beat import redbeat_sync
 
 COUNT = 12
@@ -49,7 +49,7 @@ def references(sent):
 
 ON_WAITING_RUNS = {
     "claim": claim,
-    "cancel": in_transaction(lambda session, now, _: cancellations.cancel(session, now)),
+    "cancel": in_transaction(lambda session, now, _: bulk_cancellations.cancel(session, now)),
     "delete": in_transaction(lambda session, now, _: bulk.delete(session, now, {})),
     "supersede": in_transaction(lambda session, now, sent: transitions.supersede(session, now, task_ids(sent))),
     "unsent": in_transaction(lambda session, _, sent: transitions.mark_unsent(session, references(sent)), db.lookups),

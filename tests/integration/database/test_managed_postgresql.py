@@ -10,8 +10,9 @@ from support.stores import fetched, new_database, poll
 from app import db, errors
 from app.db import engine
 from beat.routines.retention import RetentionJob
-from deploy import backup, embedded_stores, restore
-from deploy.local.supervisor import StartError
+from deploy.server.backups import backup, restore
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import StartError
 from drill import pgbouncer
 
 pytestmark = pytest.mark.real_timeouts

@@ -19,7 +19,8 @@ from app import db, settings
 from app.db import replica as reads
 from app.dispatch import firing, outbox
 from app.runs import transitions
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 
 pytestmark = pytest.mark.real_clock
 

@@ -17,7 +17,8 @@ from app.monitoring.statistics import durations
 from app.queries import task_counts
 from app.queries.matching import task_terms
 from app.runs import transitions
-from app.tasks import bulk, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import bulk
 from app.tasks.import_export import definitions
 from app.tasks.system import canary
 

@@ -6,7 +6,7 @@ from releases import schema_sql
 from support.stores import DATABASE, new_database
 
 from app.db import schema
-from deploy import backup, restore
+from deploy.server.backups import backup, restore
 
 pytestmark = pytest.mark.real_clock
 

@@ -17,8 +17,8 @@ from app import db
 from app.db import engine, schema
 from app.dispatch import sweep
 from beat.chores import work
-from deploy import embedded_stores, restore
-from deploy.local.databases import database
+from deploy.server.backups import restore
+from deploy.server.stores import database, embedded_stores
 from drill import pgbouncer
 
 pytestmark = [pytest.mark.real_clock, pytest.mark.thorough]

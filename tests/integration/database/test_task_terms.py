@@ -20,7 +20,7 @@ from app.queries import task_counts
 from app.queries.matching import task_terms
 from app.runs import transitions
 from app.tasks import lifecycle
-from deploy import restore
+from deploy.server.backups import restore
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -10,10 +10,11 @@ from support.stores import need
 
 from app.runs import archive
 from app.telemetry import metrics
-from deploy import backup, embedded_stores, locations
-from deploy.local import data_folder
-from deploy.local.databases import packages
-from deploy.local.supervisor import StartError, data_files
+from deploy.server import locations
+from deploy.server.backups import backup
+from deploy.server.folder import data_folder
+from deploy.server.stores import embedded_stores, packages
+from deploy.server.supervisor import StartError, data_files
 
 SERVERS = ("database", "redis")
 SECRET = "s" * 43
@@ -194,7 +195,8 @@ def test_a_large_log_is_rotated_while_its_process_keeps_it_open(tmp_path, monkey
 
 def test_the_modules_that_forks_share_start_no_thread_and_choose_no_name():
     code = (
-        "import os, sys, threading; from deploy.local import forks; forks.load_code(dict(os.environ));"
+        "import os, sys, threading; from deploy.server.running.children import forks;"
+        "forks.load_code(dict(os.environ));"
         " print(threading.active_count(), {'beat.status', 'beat.main', 'workers.main'} & sys.modules.keys())"
     )
     unreachable = {"DATABASE_URL": "postgresql://127.0.0.1:1/none"}

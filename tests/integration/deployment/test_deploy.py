@@ -8,9 +8,9 @@ from support import composition
 from support.stores import ROOT
 
 from app import models
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import data_files
+from deploy.server import supervisor
+from deploy.server.stores import embedded_postgres
+from deploy.server.supervisor import data_files
 
 COMPOSE = composition.PRODUCTION
 

@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 from support import refusals
 
-from deploy import locations
-from deploy.local import invocation
-from deploy.service import units
+from deploy.server import locations
+from deploy.server.systemd import invocation, units
 
 DATA = Path(".data")
 

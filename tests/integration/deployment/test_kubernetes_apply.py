@@ -10,7 +10,7 @@ from support.manifests import CUSTOM_KINDS, copy_overlay, for_each_overlay, make
 from support.ports import free_port
 from support.stores import fetched
 
-from deploy.local.supervisor import Program
+from deploy.server.supervisor import Program
 from drill import programs, servers
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]

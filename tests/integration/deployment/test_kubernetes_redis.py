@@ -13,7 +13,7 @@ from support.stores import ROOT, poll
 
 from app import settings
 from app.redis import clients
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 
 SCRIPTS = ROOT / "deploy/kubernetes/base"
 VOLUME = 8 * 1024

@@ -8,9 +8,9 @@ from support.stores import ROOT
 
 from app import settings
 from app.settings import old_settings
-from deploy import config
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.server.commands import config
+from deploy.server.folder import settings_file
+from deploy.server.supervisor import StartError
 
 KEY, OTHER_KEY = "k" * 40, "o" * 40
 RENAMED = {old: new for old, new in old_settings.new_names().items() if new}

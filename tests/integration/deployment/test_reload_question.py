@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support import terminals
 
-from deploy.local import control
-from deploy.local.control import Outcome, Request
-from deploy.local.supervisor import data_files
+from deploy.server.folder import control
+from deploy.server.folder.control import Outcome, Request
+from deploy.server.supervisor import data_files
 from punctual.cli import prompts
 
 

@@ -7,7 +7,7 @@ import time
 import pytest
 from support.stores import poll
 
-from deploy.local import supervisor
+from deploy.server import supervisor
 
 
 @pytest.fixture

@@ -14,13 +14,14 @@ import pytest
 from support.ports import free_port
 from support.stores import DATABASE, ROOT, new_database
 
-from deploy import backup, embedded_stores, restore
-from deploy.doctor import machine
-from deploy.joining import certificates, join_file
-from deploy.local.databases import embedded_postgres, packages
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError, data_files
-from deploy.service import accounts, command, notifications, units
+from deploy.server.backups import backup, restore
+from deploy.server.commands import service as command
+from deploy.server.commands.doctor import machine
+from deploy.server.folder import settings_file
+from deploy.server.joining import certificates, join_file
+from deploy.server.stores import embedded_postgres, embedded_stores, packages
+from deploy.server.supervisor import StartError, data_files
+from deploy.server.systemd import accounts, notifications, units
 
 IS_ROOT = os.geteuid() == 0
 ACCOUNT = pwd.getpwnam("nobody") if IS_ROOT else pwd.getpwuid(os.geteuid())
@@ -280,7 +281,7 @@ def test_a_folder_that_the_account_cannot_enter_is_named(tmp_path):
 def test_root_uses_the_data_of_the_service_as_its_account(service, folder, tmp_path):
     service("install")
     program = (
-        "import os, pathlib, sys; from deploy.service import accounts, units\n"
+        "import os, pathlib, sys; from deploy.server.systemd import accounts; from deploy.server.systemd import units\n"
         "units.FOLDER = pathlib.Path(sys.argv[1])\n"
         "for data in sys.argv[2:]: accounts.leave_root(pathlib.Path(data)); print(os.getuid(), os.getgid())"
     )
@@ -292,7 +293,8 @@ def test_root_uses_the_data_of_the_service_as_its_account(service, folder, tmp_p
 def test_root_starts_a_server_on_the_data_of_the_service_as_its_account(service, folder, tmp_path):
     service("install")
     program = (
-        "import os, pathlib, sys; from deploy import local_server; from deploy.service import units\n"
+        "import os, pathlib, sys; from deploy.server.commands import local_server\n"
+        "from deploy.server.systemd import units\n"
         "units.FOLDER = pathlib.Path(sys.argv.pop())\n"
         "local_server.forks.restart_interpreter = lambda _: print(os.getuid())\n"
         "local_server.serve = lambda *_, **__: None\n"

@@ -5,8 +5,8 @@ import shutil
 import pytest
 from support.stores import poll
 
-from deploy.local import module_check
-from deploy.reload.watching import Watcher
+from deploy.server.running.children import module_check
+from deploy.server.running.reloading.watching import Watcher
 
 WITHIN = 30
 

@@ -15,7 +15,7 @@ from http_calls import PUBLIC
 from support.stores import need
 
 from app.outgoing import route, safe_http
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import nginx
 from workers.attempt import coroutines
 

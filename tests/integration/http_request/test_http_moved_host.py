@@ -9,7 +9,7 @@ import pytest
 from tls_hosts import Host, get, until
 
 from app.outgoing import handle, hosts, http_client, route
-from deploy.local import supervisor
+from deploy.server import supervisor
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ from support.incident_rows import LATE, MINUTE, add_run, find_late_runs
 from app import db
 from app.models import Run, Target
 from app.monitoring import bottlenecks, snapshots
-from deploy.doctor import servers
+from deploy.server.commands.doctor import servers
 
 
 @pytest.mark.parametrize(

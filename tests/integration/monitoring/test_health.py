@@ -18,7 +18,8 @@ from app.monitoring.incidents import Problem
 from app.monitoring.statistics import rollups
 from app.queries.task_counts import health_counts
 from app.runs import transitions
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -19,7 +19,8 @@ from app.models import Incident, Task
 from app.monitoring import causes, incidents, recovery
 from app.monitoring.incidents import Problem
 from app.runs import transitions
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 from app.tasks.system import system_tasks
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -15,7 +15,8 @@ from app.enums import IncidentKind, IncidentSubject
 from app.models import Incident, Run, Task
 from app.monitoring import incidents
 from app.monitoring.statistics import rollups
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -12,7 +12,7 @@ from support.stores import fetched
 
 from app import db
 from app.tasks import lifecycle
-from deploy.local import supervisor
+from deploy.server import supervisor
 from drill import programs, servers
 
 pytestmark = [pytest.mark.service, pytest.mark.timeout(900)]  # the first test includes the download

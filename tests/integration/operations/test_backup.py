@@ -18,10 +18,9 @@ from support.stores import DATABASE, ROOT, new_database, poll
 
 from app import db
 from app.db import revision_0014, schema
-from deploy import backup, restore
-from deploy.backups import overdue
-from deploy.local.databases import embedded_postgres, postgres_tools
-from deploy.local.supervisor import StartError
+from deploy.server.backups import backup, overdue, restore
+from deploy.server.stores import embedded_postgres, postgres_tools
+from deploy.server.supervisor import StartError
 
 pytestmark = pytest.mark.real_clock
 
@@ -368,8 +367,8 @@ def test_the_commands_make_and_restore_a_backup(backup_file, database, empty, fo
         assert result.returncode == code, result.stderr
         return result
 
-    backup_path = call("deploy.backup", database, folder, "--keep", 1).stdout.strip()
-    assert "are fired according to" in call("deploy.restore", empty, backup_path).stdout
-    refused = call("deploy.restore", empty, backup_path, code=1)
+    backup_path = call("deploy.server.backups.backup", database, folder, "--keep", 1).stdout.strip()
+    assert "are fired according to" in call("deploy.server.backups.restore", empty, backup_path).stdout
+    refused = call("deploy.server.backups.restore", empty, backup_path, code=1)
     assert refused.stderr.startswith("punctual: this database is not empty")
     assert ask(empty, "SELECT name FROM tasks") == [("kept",)]

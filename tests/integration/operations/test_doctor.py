@@ -18,10 +18,11 @@ from app import clock, db
 from app.models import ClockReading, Node, Run
 from app.monitoring import offers
 from beat.chores.obstacles import find_obstacles
-from deploy import embedded_stores, launcher
-from deploy.doctor import machine, servers
-from deploy.local.settings import settings_file
-from deploy.local.supervisor import data_files
+from deploy import launcher
+from deploy.server.commands.doctor import machine, servers
+from deploy.server.folder import settings_file
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import data_files
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 SECRET = "a-secret-token"

@@ -21,11 +21,10 @@ from sqlalchemy import make_url
 from support.stores import ROOT
 
 from beat.leases import Leases
-from deploy import embedded_stores
-from deploy.doctor import machine
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres, postgres_tools, redis_files
-from deploy.local.supervisor import leftovers
+from deploy.server import supervisor
+from deploy.server.commands.doctor import machine
+from deploy.server.stores import embedded_postgres, embedded_stores, postgres_tools, redis_files
+from deploy.server.supervisor import leftovers
 
 REDIS = Path(embedded_stores.redis_server()).name
 
@@ -77,7 +76,7 @@ def running(data):
 
 @contextmanager
 def command(data, *words):
-    """Run `deploy.embedded_stores` with a command that first prints `up`."""
+    """Run `deploy.server.stores.embedded_stores` with a command that first prints `up`."""
     shell = ["sh", "-c", f"echo up; {words[0]}", *words[1:]]
     started = subprocess.Popen(
         [sys.executable, "-m", "deploy.embedded_stores", *(["--data", data] if data else []), "--", *shell],
@@ -382,7 +381,7 @@ def test_the_exit_code_of_the_command_is_returned_and_sigterm_is_forwarded(data,
 
 SIGNAL_AT_START = """
 import os, signal, subprocess, sys, time
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 
 class Popen(subprocess.Popen):
     def __init__(self, command, **options):

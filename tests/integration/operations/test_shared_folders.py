@@ -7,9 +7,8 @@ import psycopg
 import pytest
 from support.stores import poll
 
-from deploy import embedded_stores
-from deploy.local.databases import postgres_tools
-from deploy.local.databases.postgres_account import Account, Command
+from deploy.server.stores import embedded_stores, postgres_tools
+from deploy.server.stores.postgres_account import Account, Command
 
 
 @pytest.fixture

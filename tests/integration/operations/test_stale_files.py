@@ -13,11 +13,10 @@ from support.machine_events import reused_process_id
 from support.ports import free_port
 from support.stores import ROOT, need, poll
 
-from deploy import embedded_stores
-from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres, postgres_files
-from deploy.local.databases.postgres_account import Command
-from deploy.local.supervisor import data_files, leftovers
+from deploy.server import supervisor
+from deploy.server.stores import embedded_postgres, embedded_stores, postgres_files
+from deploy.server.stores.postgres_account import Command
+from deploy.server.supervisor import data_files, leftovers
 
 LOCKS = ("postmaster.pid", ".s.PGSQL.5432.lock")
 
@@ -102,7 +101,8 @@ def test_the_lock_of_a_server_in_another_container_stays(data, namespaces, optio
     need("root, and namespaces", there=Command(argv=["unshare", "--pid", "--fork", "true"]).succeeds())
     lock = data / "postgresql/postmaster.pid"
     start = (
-        "import sys, pathlib; from deploy import embedded_stores as e; e.start(pathlib.Path(sys.argv[1])).__enter__()"
+        "import sys, pathlib; from deploy.server.stores import embedded_stores as e;"
+        "e.start(pathlib.Path(sys.argv[1])).__enter__()"
     )
     leave_locks(data)
     with embedded_postgres.prepare(data, port=str(free_port()), fsync="off") as server:

@@ -44,7 +44,7 @@ def states(client):
 
 
 def test_a_maintenance_spares_other_pauses_and_takes_in_new_tasks(page, client, register, monkeypatch):
-    monkeypatch.setattr("app.tasks.bulk.MAX_BULK", 1)  # so that each click continues on a progress page
+    monkeypatch.setattr("app.tasks.actions.bulk.MAX_BULK", 1)  # so that each click continues on a progress page
     monkeypatch.setattr("web.ui.tasks.maintenance.TIME_LIMIT", -1)
     tasks = {name: register(name=name) for name in ("backup", "report", "sync")}
     client.post(f"{TASKS}/{tasks['backup']['id']}/pause", json={"note": "The disk is full."})

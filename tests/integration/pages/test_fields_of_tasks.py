@@ -12,8 +12,7 @@ from app.access import audit_log
 from app.models import Task
 from app.schemas.fields import Boolean, Integer, Seconds, Text
 from app.schemas.tasks import NESTED_COLUMNS
-from web.ui.fields import plain
-from web.ui.tasks import forms, wording
+from web.ui.fields import forms, plain, wording
 
 OF_A_PAUSE = {"state", "note", "resumes_at", "disabled_reason"}
 """The logged fields that clients change by actions."""

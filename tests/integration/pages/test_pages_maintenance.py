@@ -18,7 +18,7 @@ from app import db
 from app.models import Run, Task
 from app.queries import maintenance
 from app.runs import pausing
-from app.tasks import bulk
+from app.tasks.actions import bulk
 
 TASKS = "/api/v1/tasks"
 

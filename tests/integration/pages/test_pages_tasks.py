@@ -13,7 +13,7 @@ from app import clock, db
 from app.enums import IncidentKind
 from app.models import Task
 from app.monitoring import causes, incidents
-from app.tasks import bulk
+from app.tasks.actions import bulk
 
 
 @pytest.mark.parametrize(("zone", "text"), [("UTC", "at 09:00<"), ("Asia/Tokyo", "at 09:00, Asia/Tokyo time")])

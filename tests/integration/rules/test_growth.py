@@ -32,7 +32,7 @@ CAPS = (
     "app.queries.obstacles.MAX_READ",
     "app.queries.task_counts.MAX_CHECKED",
     "app.queries.task_counts.MAX_COUNTED",
-    "app.tasks.bulk.MAX_BULK",
+    "app.tasks.actions.bulk.MAX_BULK",
     "web.ui.runs.MAX_COUNTED",
 )
 """Bounds of counts and batches. A cost that ends at one of them must reach it in the smaller database too."""

@@ -24,7 +24,7 @@ from support.system.app_beat import STEP, Follower, OneOff, OrdinaryBeat, Shop
 from app import db
 from app.dispatch import firing
 from app.models import Run
-from punctual.celery.claiming import claims
+from punctual.celery.shared import claims
 
 ALL = ("web", "beats", "workers")
 

@@ -9,7 +9,7 @@ from support.browsing import form_values_of
 from support.callers import KEY
 
 from app.broker.celery_app import celery_app
-from app.bulk_runs import retries
+from app.tasks.actions import bulk_retries
 from punctual import Client
 
 BULK = "/runs/bulk/retry"
@@ -89,7 +89,7 @@ def test_repeated_runs_do_not_fill_the_maximum_of_a_request(system, monkeypatch)
     _, others = fail_three_runs(system, shard=0)
     for run in runs[:2]:
         repeat(system, run, "up")
-    monkeypatch.setattr(retries, "MAX_RUNS", 2)
+    monkeypatch.setattr(bulk_retries, "MAX_RUNS", 2)
     result = system.post(BULK, dry_run=True, skip_repeated=True)
     assert ([item["id"] for item in result["items"]], result["more"]) == ([runs[2]["id"], others[0]["id"]], True)
 

@@ -14,7 +14,7 @@ from app.dispatch import firing, outbox, publishing
 from app.models import Task
 from app.monitoring import bursts
 from app.obstacles import survey
-from app.tasks import columns
+from app.tasks.fields import columns
 from beat import pacing
 from beat.chores import obstacles
 from beat.routines import forecaster

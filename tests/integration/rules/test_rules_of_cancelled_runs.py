@@ -7,7 +7,7 @@ from support.chains import after
 from app import db
 from app.db import run_conditions
 from app.models import DueReport, Incident, Run
-from app.runs.apps import external
+from app.runs.attempts import external
 
 
 def show(system, run):

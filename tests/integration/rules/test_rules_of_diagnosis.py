@@ -14,7 +14,7 @@ from support.views import ALL_IS_WELL, Views, words
 from app import shards
 from app.enums import ObstacleKind
 from app.models import Node
-from app.tasks.system import problems
+from app.problems import kinds
 
 YEARLY = {"type": "interval", "every": 365 * 86_400}
 
@@ -114,7 +114,7 @@ def check_all_views(views, state, task):
 
 
 def test_the_table_has_each_kind():
-    assert {state.kind for state in STATES} == set(problems.OF_KIND) >= set(ObstacleKind)
+    assert {state.kind for state in STATES} == set(kinds.OF_KIND) >= set(ObstacleKind)
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from support.system.machines import execute, join
 
 from app import db, machine, settings
 from app.monitoring import nodes
-from deploy.reload import probes
+from deploy.server.running.reloading import probes
 
 
 def obstacles(system):

@@ -11,7 +11,7 @@ from support.shards import connect
 
 from app import db
 from app.tasks.history import versions
-from deploy.backups import overdue
+from deploy.server.backups import overdue
 
 HOUR = 3600
 DAY = 24 * HOUR

@@ -19,7 +19,7 @@ from app.obstacles import preview, survey
 from app.queries import obstacles
 from app.queries.matching import task_terms
 from beat.chores.obstacles import START_DELAY, check_predecessors, find_obstacles
-from deploy.local.databases import database
+from deploy.server.stores import database
 from workers.node import announcements
 
 

@@ -8,8 +8,7 @@ from support import obstacles
 from support.browsing import Tags
 
 from app.broker.celery_app import celery_app
-from app.bulk_runs import cancellations
-from app.tasks import bulk
+from app.tasks.actions import bulk, bulk_cancellations
 
 TARGET = "previews.load"
 HOURLY = {"type": "interval", "every": 3600}
@@ -206,7 +205,7 @@ def test_a_form_that_is_sent_again_does_not_undo_a_later_change(system, look):
 @thorough
 @pytest.mark.parametrize("shard_count", [2])
 def test_the_command_line_does_not_ask_about_its_limit_as_if_it_were_the_total(system, punctual, monkeypatch):
-    monkeypatch.setattr(cancellations, "MAX_RUNS", 2)
+    monkeypatch.setattr(bulk_cancellations, "MAX_RUNS", 2)
     for shard in (0, 0, 1, 1):
         wait_for_retry(system, shard)
     result = punctual("runs", "cancel", "--state", "retrying", stdin="y\n")

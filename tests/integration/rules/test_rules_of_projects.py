@@ -9,7 +9,7 @@ from sqlalchemy import text as sql
 
 from app import db
 from app.projects import Place
-from deploy.local import own_python
+from deploy.server.running.children import own_python
 from workers.targets import projects  # noqa: F401 - provides the targets
 
 MANUAL = {"type": "manual"}

@@ -8,7 +8,7 @@ from pydantic import SecretStr
 from support.system.worker import TARGETS, Worker
 
 from app import errors, settings
-from deploy.reload import task_check
+from deploy.server.running.reloading import task_check
 from workers.node import announcements
 from workers.targets import debug
 

@@ -11,7 +11,7 @@ from support.browsing import form_values_of
 from support.chains import after
 
 from app import db
-from app.tasks import extra_runs
+from app.tasks.actions import extra_runs
 from workers.targets import http
 
 DAY = 86_400

@@ -8,8 +8,7 @@ from support.chains import after
 from support.shards import connect
 
 from app import db, queries
-from deploy import restore
-from deploy.backups import overdue
+from deploy.server.backups import overdue, restore
 
 EVERY_MINUTE = {"type": "interval", "every": 60}
 

@@ -18,10 +18,10 @@ from support.stores import GIVEN
 from support.system import connected_app
 
 from app import db
-from app.sources import leases
-from punctual.celery.calling import caller, sending
-from punctual.celery.claiming import gate
-from punctual.celery.reporting.reports import HEADER, OUTPUT_HEADER
+from app.schedule_sync import leases
+from punctual.celery.shared import caller, sending
+from punctual.celery.shared.reports import HEADER, OUTPUT_HEADER
+from punctual.celery.worker import gate
 from punctual.converters import stored_values
 
 pytestmark = pytest.mark.slow

@@ -13,10 +13,10 @@ from app import db
 from app.messages import MAX_TIMEOUT
 from app.models import Task
 from app.runs import attempts
-from app.runs.apps import app_claims, external
-from app.runs.attempts import backstop
+from app.runs.apps import app_claims
+from app.runs.attempts import backstop, external
 from beat.chores.rescue import Rescue
-from punctual.celery.claiming import claims
+from punctual.celery.shared import claims
 
 pytestmark = pytest.mark.usefixtures("database", "frozen_clock")
 TIMEOUT = timedelta(seconds=100)

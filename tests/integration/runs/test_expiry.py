@@ -17,8 +17,9 @@ from app.enums import Reason
 from app.messages import CALLS_QUEUE
 from app.models import Attempt, Limit, Target
 from app.runs import attempts
-from app.runs.apps import external
-from app.tasks import extra_runs, lifecycle
+from app.runs.attempts import external
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
 from workers.apps import app_reports

@@ -18,7 +18,8 @@ from app.messages import RunReference
 from app.models import Attempt, Run, Task
 from app.runs import attempts, transitions
 from app.runs.attempts.leases import MIN_LEASE
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -15,7 +15,7 @@ from app.models import Limit, Run
 from app.runs import attempts, limits
 from app.runs.apps import app_claims
 from app.runs.slow_claims import count_starts
-from punctual.celery.claiming import claims
+from punctual.celery.shared import claims
 
 pytestmark = pytest.mark.usefixtures("database")
 

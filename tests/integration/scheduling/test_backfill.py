@@ -7,10 +7,10 @@ from sqlalchemy import update
 from support.firing import every, fire, make, make_due, recorded
 
 from app import db, errors
-from app.bulk_runs import retries
 from app.enums import RunState
 from app.models import Run, Task
-from app.tasks import extra_runs, upcoming
+from app.tasks.actions import bulk_retries, extra_runs
+from app.tasks.timing import upcoming
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -59,8 +59,8 @@ def test_a_single_skipped_run_can_be_executed(fields, postbox):
     fire(postbox.publish, [task.id])
     first, *others = recorded(task)
     with db.transaction() as session:
-        run = retries.retry_one(session, db.now(session), first.id)
+        run = bulk_retries.retry_one(session, db.now(session), first.id)
         assert (run.id, run.state, run.attempt) == (first.id, RunState.PENDING, 1)
     assert {run.state for run in recorded(task)[1:]} == {run.state for run in others} == {RunState.SKIPPED}
     with db.transaction() as session, pytest.raises(errors.Conflict):  # it is already waiting
-        retries.retry_one(session, db.now(session), first.id)
+        bulk_retries.retry_one(session, db.now(session), first.id)

@@ -14,8 +14,9 @@ from support.firing import fire, now, recorded, reread
 from app import db, errors
 from app.dispatch import firing, planning
 from app.models import Calendar
-from app.tasks import lifecycle, upcoming
+from app.tasks import lifecycle
 from app.tasks.calendars import calendar_days, calendars, retiming
+from app.tasks.timing import upcoming
 from beat.chores import upkeep, work
 from beat.routines import calendar_renewal
 

@@ -16,7 +16,7 @@ from app import db
 from app.db import engine
 from app.messages import RunReference
 from app.process.routine import Routine
-from deploy.local import supervisor
+from deploy.server import supervisor
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from app.dispatch import wakeup
 from app.messages import Message, RunReference
 from app.redis import clients
 from drill import tcp_proxy
-from punctual.celery import failover
+from punctual.celery.shared import failover
 from punctual.execution import hosts
 
 pytestmark = [pytest.mark.real_clock, pytest.mark.real_timeouts, pytest.mark.slow]

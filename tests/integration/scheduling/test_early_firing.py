@@ -11,13 +11,13 @@ from support.early_bursts import MIN_TASKS, ids
 from support.firing import reread
 
 from app import db
-from app.bulk_runs import retries
 from app.db import pools
 from app.dispatch import early_firing
 from app.enums import TaskState
 from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import bulk_retries, extra_runs
 from beat import redbeat_entries
 from beat.routines import forerunner
 
@@ -129,7 +129,7 @@ def test_a_retry_just_before_the_slot_counts_for_the_overlap_policy(bursts):
         session.execute(update(Run).values(state="failed", finished_at=bursts.now))
     bursts.look_ahead()
     with db.transaction() as session:
-        retries.retry_one(session, bursts.now, failed.id)
+        bulk_retries.retry_one(session, bursts.now, failed.id)
     bursts.commit()
     bursts.beat.tick()
     assert {run.task_id for run in bursts.runs() if run.state != "queued"} == {busy.id}

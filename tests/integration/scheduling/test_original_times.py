@@ -10,8 +10,10 @@ from support.firing import fire, now, recorded, reread
 
 from app import db
 from app.models import Task
-from app.tasks import extra_runs, lifecycle, skips, upcoming
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs, skips
 from app.tasks.calendars import retiming
+from app.tasks.timing import upcoming
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -13,7 +13,8 @@ from app.dispatch import outbox
 from app.enums import Reason, TaskState
 from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -12,7 +12,8 @@ from app import clock, db, errors, settings
 from app.dispatch import firing, outbox, planning
 from app.models import Run, Task
 from app.runs import limits
-from app.tasks import extra_runs, lifecycle
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
 from beat import buckets, pacing, redbeat_entries, redbeat_sync, scheduler
 from beat.chores.repairs import Repairs
 from beat.chores.turns import TurnResult

@@ -11,8 +11,7 @@ from app import clock, db
 from app.dispatch import firing
 from app.json_values import format_time
 from app.models import Task
-from app.tasks import bulk
-from app.tasks.pauses import timed_pauses
+from app.tasks.actions import bulk, timed_pauses
 from beat.chores import work
 
 HOUR = timedelta(hours=1)

@@ -12,7 +12,7 @@ from app import shards
 from app.broker import celery_app
 from app.broker.apps import deferred_inbox, run_signatures
 from app.messages import CALLS_QUEUE
-from punctual.celery.claiming import claims
+from punctual.celery.shared import claims
 from workers.apps import app_claims, app_reports, remote_api, shard_calls
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
 

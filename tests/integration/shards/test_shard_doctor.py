@@ -4,7 +4,7 @@ import pytest
 from support.browsing import add_node
 
 from app import shards
-from deploy.doctor import servers
+from deploy.server.commands.doctor import servers
 
 
 @pytest.fixture

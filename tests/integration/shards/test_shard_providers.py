@@ -8,10 +8,11 @@ from sqlalchemy import make_url
 from support.shards import create_in
 from support.stores import fetched
 
-from deploy import embedded_stores
-from deploy.local.databases import postgres_tools
-from deploy.local.supervisor import StartError
-from deploy.shards import command, links, members
+from deploy.server.backups import members
+from deploy.server.commands import shards
+from deploy.server.shards import links
+from deploy.server.stores import embedded_stores, postgres_tools
+from deploy.server.supervisor import StartError
 from drill import pgbouncer
 
 pytestmark = pytest.mark.real_clock
@@ -41,10 +42,10 @@ def test_the_plan_names_a_missing_program_only_if_it_must_copy(databases, monkey
     present = "pg_restore" if missing == "pg_dump" else "pg_dump"
     monkeypatch.setattr(postgres_tools, "installed", lambda name: {99: tmp_path / name} if name == present else {})
     databases.add_copy(0)
-    assert command.run_split(databases.addresses, is_confirmed=False) == 0
+    assert shards.run_split(databases.addresses, is_confirmed=False) == 0
     databases.add()
     with pytest.raises(StartError, match=rf"URL 2 .* is empty.* {missing} of PostgreSQL \d+ or newer was not found"):
-        command.run_split(databases.addresses, is_confirmed=False)
+        shards.run_split(databases.addresses, is_confirmed=False)
 
 
 @pytest.mark.slow
@@ -54,7 +55,7 @@ def test_the_plan_does_not_wait_for_ever_for_a_silent_link(databases, monkeypatc
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"postgresql+psycopg://127.0.0.1:{silent.getsockname()[1]}/a"
         with pytest.raises(StartError, match=r"shard 0 cannot read shard 1: .*(does not answer|timeout expired)"):
-            command.run_split(replace(databases.addresses, link_urls=[url] * 2), is_confirmed=False)
+            shards.run_split(replace(databases.addresses, link_urls=[url] * 2), is_confirmed=False)
 
 
 @pytest.mark.service
@@ -68,8 +69,8 @@ def test_a_split_works_through_a_pool_of_sessions_but_its_links_must_not_use_it(
             pooled = [first, second.render_as_string(hide_password=False)]
             advice = "its link leads to a pooler. Set PUNCTUAL_SHARD_LINK_URLS"
             with pytest.raises(StartError, match=advice):
-                command.run_split(replace(databases.addresses, urls=pooled, link_urls=pooled), is_confirmed=False)
+                shards.run_split(replace(databases.addresses, urls=pooled, link_urls=pooled), is_confirmed=False)
             databases.wait_until_unused()
-            assert command.run_split(replace(databases.addresses, urls=pooled), is_confirmed=True) == 0
+            assert shards.run_split(replace(databases.addresses, urls=pooled), is_confirmed=True) == 0
             with pytest.raises(StartError, match=advice):
                 members.update_links(replace(databases.addresses, link_urls=pooled))

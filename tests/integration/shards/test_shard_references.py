@@ -13,9 +13,9 @@ from app.across_shards import copies
 from app.dispatch import firing, planning
 from app.models import Task
 from app.tasks.calendars import retiming
-from deploy import backup, restore
-from deploy.doctor import servers
-from deploy.shards import status
+from deploy.server.backups import backup, restore
+from deploy.server.commands.doctor import servers
+from deploy.server.splitting import status
 
 pytestmark = pytest.mark.real_clock
 

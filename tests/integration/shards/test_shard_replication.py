@@ -4,12 +4,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-from deploy import embedded_stores, restore
-from deploy.doctor import servers as doctor
-from deploy.local.supervisor import StartError
-from deploy.shards import command, plan, status
-from deploy.shards.addresses import Addresses
-from deploy.shards.replication import Archive
+from deploy.server.backups import restore
+from deploy.server.commands import shards
+from deploy.server.commands.doctor import servers as doctor
+from deploy.server.shards.addresses import Addresses
+from deploy.server.shards.replication import Archive
+from deploy.server.splitting import plan, status
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import StartError
 from drill import postgres_failover, servers
 
 pytestmark = pytest.mark.real_clock
@@ -36,13 +38,13 @@ def test_a_split_refuses_a_shared_archive_and_names_the_slot_until_it_is_gone(da
             urls = [primary.url, standby.url]
             addresses = Addresses(urls=urls, link_urls=urls, buckets=16)
             with pytest.raises(StartError, match="archives its log to the same place as shard 0"):
-                command.run_split(addresses, is_confirmed=True)
+                shards.run_split(addresses, is_confirmed=True)
             assert not standby.leads()
             with plan.check(addresses, has_separate_archives=True):
                 pass
 
             archive_to(standby, "/archive/shard-1")
-            command.run_split(addresses, is_confirmed=True)
+            shards.run_split(addresses, is_confirmed=True)
             output = capsys.readouterr().out
             assert "Its replication slot db1 stays behind" in output
             problem = "shard 0: no standby uses the replication slot db1"

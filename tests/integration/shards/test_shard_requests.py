@@ -11,8 +11,7 @@ from support.shards import clear_caches, create_in, key_for, post_task, shard_of
 from app import db, shards
 from app.access import audit_log
 from punctual.cli.commands import audit_chain
-from web.access import auth
-from web.shards import routes
+from web.access import auth, routes
 
 TASKS = "/api/v1/tasks"
 HOURLY = {"target": "debug.echo", "schedule": {"type": "interval", "every": 3600}}

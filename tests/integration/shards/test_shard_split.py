@@ -16,10 +16,11 @@ from support.stores import ROOT
 from app import db, errors, shards
 from app.access import audit_log
 from app.shards import availability, followers
-from deploy import backup, restore
-from deploy.local.supervisor import StartError
-from deploy.shards import command, split
-from deploy.shards import plan as plans
+from deploy.server.backups import backup, restore
+from deploy.server.commands import shards as command
+from deploy.server.splitting import plan as plans
+from deploy.server.splitting import split
+from deploy.server.supervisor import StartError
 from punctual.cli.commands import audit_chain
 
 pytestmark = pytest.mark.real_clock

@@ -9,8 +9,8 @@ import psutil
 import pytest
 from support.stores import ROOT, poll
 
-from deploy import embedded_stores
-from deploy.local.supervisor import leftovers
+from deploy.server.stores import embedded_stores
+from deploy.server.supervisor import leftovers
 
 RULES = ROOT / "tests/integration/rules"
 TEST = ("test_rules_of_from_end.py", "-k", "next_run_comes")

@@ -8,7 +8,7 @@ import psutil
 import pytest
 from support.stores import poll
 
-from deploy.local.supervisor import leftovers
+from deploy.server.supervisor import leftovers
 
 DISARM = """
 import pytest, re, signal, subprocess, time

@@ -12,7 +12,8 @@ from support.shards import connect
 from support.stores import DATABASE, SLOWDOWN, fetched, need, new_database, poll
 
 from app.db import schema
-from deploy import embedded_stores, restore
+from deploy.server.backups import restore
+from deploy.server.stores import embedded_stores
 from drill import pgbouncer
 
 pytestmark = [pytest.mark.real_clock, pytest.mark.thorough]

@@ -9,7 +9,7 @@ from support.app_entries import API, HOURLY, SOURCE, entry, sync
 from support.shards import connect
 from support.stores import DATABASE, new_database
 
-from deploy import restore
+from deploy.server.backups import restore
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 

@@ -7,7 +7,7 @@ from psycopg.types.json import Jsonb
 from support.stores import DATABASE, new_database
 
 from app.arguments import placeholders
-from deploy import backup, restore
+from deploy.server.backups import backup, restore
 
 TEXT = "{{planned_for:%Y}} {{url:planned_for:%m}} {{literal:planned_for}}"
 SHIFTED = "{{scheduled_for-1d:%Y-%m-%d}} {{url:planned_for+1mo}} {{literal:scheduled_for-1d}}"

@@ -10,7 +10,7 @@ from psycopg.types.json import Jsonb
 from support.stores import DATABASE, new_database
 
 from app.broker.apps.deferred_calls import DeferredCall
-from deploy import backup, restore
+from deploy.server.backups import backup, restore
 
 pytestmark = [pytest.mark.thorough, pytest.mark.real_clock, pytest.mark.usefixtures("template")]
 

@@ -9,9 +9,10 @@ from support.ports import free_port
 from support.shards import connect
 from support.stores import DATABASE, new_database
 
-from deploy import backup, launcher
-from deploy.local.databases import database as local_database
-from deploy.local.supervisor import StartError
+from deploy import launcher
+from deploy.server.backups import backup
+from deploy.server.stores import database as local_database
+from deploy.server.supervisor import StartError
 
 pytestmark = pytest.mark.real_clock
 

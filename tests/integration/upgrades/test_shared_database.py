@@ -14,8 +14,9 @@ from support.shards import connect
 from support.stores import DATABASE, GIVEN, new_database
 
 from app.db import schema
-from deploy import backup, launcher, restore
-from deploy.local.supervisor import StartError
+from deploy import launcher
+from deploy.server.backups import backup, restore
+from deploy.server.supervisor import StartError
 
 pytestmark = pytest.mark.real_clock
 

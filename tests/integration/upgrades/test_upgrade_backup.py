@@ -11,8 +11,9 @@ from support.ports import free_port
 from support.stores import DATABASE, ROOT, need, new_database
 
 from app.db import schema
-from deploy import backup, embedded_stores, launcher
-from deploy.backups import dumps, upgrade
+from deploy import launcher
+from deploy.server.backups import backup, dumps, upgrade
+from deploy.server.stores import embedded_stores
 from drill import previous_release
 
 RELEASE, REVISION = "45c3071", "0105"

@@ -9,7 +9,7 @@ from releases.comparison import CHANGING, known_part
 from releases.local_server import environment, execute, server
 from support.stores import ROOT, need, poll
 
-from deploy import embedded_stores
+from deploy.server.stores import embedded_stores
 from drill import previous_release
 
 RELEASE = "e651ec8"

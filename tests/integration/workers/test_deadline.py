@@ -10,7 +10,7 @@ import pytest
 from support.stores import ROOT
 
 from app.process import deadline
-from deploy.local import supervisor
+from deploy.server import supervisor
 
 START = """
 import ctypes, os, signal, sys, threading, time

@@ -24,7 +24,7 @@ from app.enums import Reason
 from app.messages import RunReference
 from app.runs.output import split_by_mark
 from drill import programs
-from punctual.execution.own_python import MARKS
+from punctual.own_python import MARKS
 from workers.attempt import outcomes, output
 from workers.targets import function_calls, shell
 

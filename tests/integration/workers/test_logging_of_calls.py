@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from punctual.execution.own_python.info_records import LEVEL_ADVICE
+from punctual.own_python.info_records import LEVEL_ADVICE
 from workers.targets import shell
 
 JOB = """

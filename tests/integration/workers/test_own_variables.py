@@ -7,7 +7,7 @@ import sys
 
 from support.stores import ROOT
 
-from deploy.local.settings import configuration
+from deploy.server.folder import configuration
 
 OWN, PROJECT = "Own1" * 8, "Project1" * 4
 

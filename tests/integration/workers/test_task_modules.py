@@ -10,7 +10,7 @@ import pytest
 from support.stores import ROOT
 
 from deploy import launcher
-from deploy.local import module_check
+from deploy.server.running.children import module_check
 
 FILES = {
     "shop/__init__.py": "from shop import tasks",

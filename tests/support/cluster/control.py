@@ -9,7 +9,7 @@ import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
-from deploy.local.databases import packages
+from deploy.server.stores import packages
 from drill import programs
 from support import loopback
 from support.stores import ROOT, fetched, need, poll

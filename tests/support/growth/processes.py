@@ -13,8 +13,8 @@ from app.runs import absent_workers
 from beat import main as beat_main
 from beat.chores.turns import ChoreThread
 from beat.scheduler import PunctualScheduler
-from deploy.doctor import servers
-from deploy.reload import probes, task_check
+from deploy.server.commands.doctor import servers
+from deploy.server.running.reloading import probes, task_check
 from support import app_entries
 from support.chains import after
 from support.system import worker as workers

@@ -8,7 +8,7 @@ import math
 from datetime import datetime, timedelta
 
 from app import db, shards
-from app.tasks import bulk
+from app.tasks.actions import bulk
 from support.model.reference import DAY, Reference, Task
 from support.system import API
 

@@ -15,8 +15,6 @@ from kombu import Producer
 import punctual.celery
 from app import messages
 from punctual import Client
-from punctual.celery.calling import beat_calls, caller
-from punctual.celery.claiming import claims
 from punctual.celery.scheduler import (
     asking,
     changes,
@@ -29,6 +27,7 @@ from punctual.celery.scheduler import (
     turn,
     way_back,
 )
+from punctual.celery.shared import beat_calls, caller, claims
 from support.system.broker import PUNCTUAL, url_of
 from support.system.clock import _TimeModule
 from support.system.connected_app import QUEUE, note

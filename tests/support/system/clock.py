@@ -5,7 +5,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from app import clock, db, shards
-from punctual.celery.reporting import sender
+from punctual.celery.worker.beside import sender
 from support import database_clock
 
 UPTIME = 1_000.0

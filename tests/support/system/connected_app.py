@@ -12,10 +12,11 @@ from kombu.exceptions import OperationalError
 
 from app import clock
 from app.shards import availability
-from punctual.celery.claiming import claimer, gate
-from punctual.celery.reporting.reports import HEADER, MARKER_HEADER
-from punctual.celery.reporting.sender import Sender
-from punctual.celery.reporting.worker_state import WorkerState
+from punctual.celery.shared.reports import HEADER, MARKER_HEADER
+from punctual.celery.worker import gate
+from punctual.celery.worker.beside import claimer
+from punctual.celery.worker.beside.sender import Sender
+from punctual.celery.worker.beside.worker_state import WorkerState
 from support.system.broker import url_of
 from support.system.clock import Timer
 from workers.apps import app_claims, shard_calls

@@ -8,8 +8,9 @@ from app import db, models, queries
 from app.access import actors
 from app.broker import celery_app
 from app.monitoring import clocks, nodes, queue_machines
+from app.problems import diagnosis
 from app.shards import availability
-from app.tasks.system import canary, diagnosis
+from app.tasks.system import canary
 from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas.system import cluster

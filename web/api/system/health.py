@@ -12,10 +12,10 @@ from app.broker import celery_app
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import database_outages, nodes, readiness
+from app.problems.kinds import COMMITS_STALLED
 from app.redis import clients
 from app.shards import availability, sessions
 from app.tasks.system import canary
-from app.tasks.system.problems import COMMITS_STALLED
 from web.blueprint import Blueprint
 from web.schemas import common
 from web.ttl_cache import Cached

@@ -4,7 +4,7 @@ from typing import Any
 
 from app import clock, errors
 from app.schedules import day_lists
-from app.tasks import upcoming
+from app.tasks.timing import upcoming
 from web.blueprint import Blueprint
 from web.schemas import calendars, common
 

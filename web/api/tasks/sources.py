@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import db, schemas, settings
 from app.across_shards import routing
-from app.sources import entries, gates, handovers, leases, saving
+from app.schedule_sync import entries, gates, handovers, leases, saving
 from punctual.celery.scheduler.protocol import Beats, Role
 from web.access import auth
 from web.blueprint import Blueprint

@@ -9,10 +9,12 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import extra_runs, lifecycle, sent_back, skips
-from app.tasks import upcoming as task_upcoming
-from app.tasks.checks import losses, near_misses
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs, skips
+from app.tasks.fields import sent_back
 from app.tasks.import_export import definitions
+from app.tasks.timing import upcoming as task_upcoming
+from app.tasks.warnings import losses, near_misses
 from web.access import auth
 from web.blueprint import ETAG, LOCATION, Blueprint
 from web.incoming import lists

@@ -4,8 +4,9 @@ from typing import Any
 from uuid import UUID
 
 from app import db, queries
-from app.tasks.checks import near_misses
-from app.tasks.history import restoring, versions
+from app.tasks.actions import restoring
+from app.tasks.history import versions
+from app.tasks.warnings import near_misses
 from web.access import auth
 from web.api.tasks.tasks import tag
 from web.blueprint import ETAG, Blueprint

@@ -13,14 +13,14 @@ from sqlalchemy.orm import Session
 from app import errors, json_values
 from app.enums import TaskState
 from app.models import Task
-from app.tasks import chains, skips, upcoming
-from app.tasks.checks import pipelines
+from app.tasks.actions import skips
+from app.tasks.timing import chains, upcoming
+from app.tasks.warnings import shell_scripts
 from punctual import CurrentRun, schedule_types
 from punctual.errors import flat
 from web.access import auth
 from web.ui import filters, form_values, rendering
-from web.ui.fields import curl, schedules, stored
-from web.ui.tasks import forms, wording
+from web.ui.fields import curl, forms, schedules, stored, wording
 
 SLOTS = 3
 CLOSED_DAYS = 5
@@ -160,7 +160,7 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
         if planned_for:
             run = replace(run, planned_for=planned_for.astimezone(local_slot.tzinfo))
         json_values.check_json(vars(draft))
-        warnings = pipelines.warnings(draft.kwargs.get("argv")) if form.card == "command" else []
+        warnings = shell_scripts.warnings(draft.kwargs.get("argv")) if form.card == "command" else []
         warnings += form.script_warnings()
         return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name, warnings=warnings)
     except errors.Invalid as exc:

@@ -10,10 +10,9 @@ from app import errors, schemas
 from app.messages import DEFAULT_QUEUE
 from app.models import Task
 from app.notifications import contacts
-from app.tasks import columns
+from app.tasks.fields import columns
 from punctual.errors import flat
-from web.ui.fields import calls
-from web.ui.tasks import forms, wording
+from web.ui.fields import calls, forms, wording
 
 LINES_BY_FIELD = {
     **dict.fromkeys(("retry", "timeout", "pause_after_failures"), "failure"),

@@ -12,11 +12,10 @@ from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from punctual import schedule_types
 from web.ui import form_values, rendering
-from web.ui.fields import argument_types, calls, notifications, periods, pickers, plain, target_parameters
+from web.ui.fields import argument_types, calls, notifications, periods, pickers, plain, target_parameters, wording
+from web.ui.fields.forms import TaskForm
 from web.ui.fields.inputs import UNITS
 from web.ui.form_values import number_text
-from web.ui.tasks import wording
-from web.ui.tasks.forms import TaskForm
 
 
 def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:

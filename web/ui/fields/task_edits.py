@@ -10,7 +10,7 @@ from app.models import Task
 from punctual import schedule_types
 from web.ui import edits
 from web.ui.fields import stored
-from web.ui.tasks.forms import TaskForm
+from web.ui.fields.forms import TaskForm
 
 Fields = Mapping[str, Any]
 

@@ -7,10 +7,10 @@ from sqlalchemy.orm import Session
 
 from app import errors, shards
 from app.enums import Overlap
-from app.upstream import awaited, times
+from app.pipelines import awaited, times
 from punctual import schedule_types
 from web.access import auth
-from web.ui.tasks import forms
+from web.ui.fields import forms
 
 
 def choose(session: Session, form: forms.TaskForm) -> None:

@@ -9,9 +9,10 @@ import flask
 from app import db, forecast, queries, settings, shards
 from app.broker import celery_app
 from app.monitoring import nodes, vanished
+from app.problems import diagnosis, kinds
+from app.problems.problem import Part, Problem
 from app.queries import Cluster
-from app.tasks.system import canary, diagnosis, problems
-from app.tasks.system.problem import Part, Problem
+from app.tasks.system import canary
 from web.access import auth
 from web.ui.filters import count
 from web.ui.rendering import blp, page
@@ -74,7 +75,7 @@ def _tiles(cluster_: Cluster, depths: Mapping[str, int | None], found: Sequence[
     tiles = {tile.name: tile for tile in working}
     if not beats:
         tiles[Part.REDIS] = Tile(Part.REDIS, "quiet", "Unknown", "Only beats report it")
-    if any(problem.kind == problems.COMMITS_STALLED.kind and problem.shard is None for problem in found):
+    if any(problem.kind == kinds.COMMITS_STALLED.kind and problem.shard is None for problem in found):
         for part in (Part.BEATS, Part.WORKERS):
             tiles[part] = Tile(part, "quiet", "Unknown", "They cannot report")
     if any(problem.is_outage for problem in found):

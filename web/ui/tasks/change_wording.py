@@ -13,9 +13,8 @@ from app.models import AuditEntry
 from app.tasks.history import differences
 from app.tasks.history.differences import Difference
 from web.ui import filters, rendering
-from web.ui.fields import calls, plain
+from web.ui.fields import calls, plain, wording
 from web.ui.rendering import blp
-from web.ui.tasks import wording
 
 SHORT_TEXT = 24
 """Characters up to which a value is shown whole. Of longer ones, the page shows the part that differs."""

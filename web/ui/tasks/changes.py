@@ -11,8 +11,9 @@ from app import db, errors, queries, schemas
 from app.access import actors
 from app.enums import Action, TaskState
 from app.models import Task
-from app.tasks import chains
-from app.tasks.history import restoring, versions
+from app.tasks.actions import restoring
+from app.tasks.history import versions
+from app.tasks.timing import chains
 from punctual.errors import flat
 from web.access import auth
 from web.schemas.tasks.versions import RestoreSchema

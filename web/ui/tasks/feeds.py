@@ -16,13 +16,13 @@ from app.access import api_keys
 from app.access.actors import Actor
 from app.enums import TaskState, Via
 from app.models import Task
-from app.tasks import skips
+from app.tasks.actions import skips
 from web.access import auth, identity, sessions
 from web.oidc import config as oidc_config
 from web.schemas.tasks.tasks import TaskFilterSchema
 from web.ui import form_values
+from web.ui.fields import wording
 from web.ui.rendering import blp
-from web.ui.tasks import wording
 
 MAX_TASKS = 100
 MAX_SLOTS_PER_TASK = 50

@@ -9,7 +9,7 @@ import flask
 
 from app import clock, errors, schemas
 from app.enums import TaskState
-from app.tasks import bulk
+from app.tasks.actions import bulk
 from punctual.text import blanks
 from web.schemas import bulk as bulk_schemas
 from web.shards import bulk as shard_bulk

@@ -12,13 +12,13 @@ from sqlalchemy.orm import Session
 from app import db, errors, queries
 from app.enums import OPEN, RunState, TaskState
 from app.models import Task
+from app.pipelines import graph as graphs
+from app.pipelines import grid as grids
+from app.pipelines import reasons, timed_out, times
+from app.pipelines.graph import Graph
+from app.pipelines.reasons import Gap
 from app.schedules import timezones
-from app.tasks.checks import consequences
-from app.upstream import graph as graphs
-from app.upstream import grid as grids
-from app.upstream import reasons, timed_out, times
-from app.upstream.graph import Graph
-from app.upstream.reasons import Gap
+from app.tasks.warnings import consequences
 from web.access import auth
 from web.ui import filters, rendering
 from web.ui.rendering import blp, page

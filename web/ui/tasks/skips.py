@@ -14,7 +14,7 @@ from app.enums import TaskState
 from app.json_values import format_time
 from app.models import Task
 from app.schedules import policies
-from app.tasks import skips
+from app.tasks.actions import skips
 from web.access import auth
 from web.ui import filters, once, rendering
 from web.ui.rendering import blp, redirect_back

@@ -12,10 +12,11 @@ from sqlalchemy.orm import Session
 from app import db, errors, queries, schemas, shards
 from app.enums import Role
 from app.obstacles import inspection
-from app.tasks import chains, extra_runs, lifecycle
-from app.tasks.checks import argument_warnings, consequences
-from web.access import auth
-from web.shards import routes
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs
+from app.tasks.timing import chains
+from app.tasks.warnings import argument_warnings, consequences
+from web.access import auth, routes
 from web.ui import filters, form_values, once, refusals, rendering
 from web.ui.rendering import blp, page, redirect_back, safe_address
 from web.ui.tasks import pauses, selection

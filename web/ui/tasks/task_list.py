@@ -14,17 +14,18 @@ from app import clock, db, errors, queries
 from app.enums import Health
 from app.models import Task
 from app.obstacles import rules
+from app.problems import diagnosis
 from app.queries import Page, obstacles
 from app.schemas.fields import Choice, Text
-from app.tasks.skips import running_slots
-from app.tasks.system import diagnosis
+from app.tasks.actions.skips import running_slots
 from web.access import auth
 from web.incoming import lists
 from web.schemas import ids as id_schemas
 from web.schemas.tasks import tasks as task_schemas
 from web.ui import form_values, rendering, target_choices
+from web.ui.fields import wording
 from web.ui.rendering import blp, page
-from web.ui.tasks import queue_choices, skips, wording
+from web.ui.tasks import queue_choices, skips
 
 LIMIT = 50
 

@@ -10,25 +10,26 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 
 from app import db, queries, redaction, schemas
-from app.bulk_runs.retries import Selection
 from app.enums import WITHOUT_TASK, IncidentKind, Role, RunState, TaskState
 from app.models import Run, Task
 from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
+from app.problems import diagnosis
 from app.runs import limits, other_arguments
-from app.sources import health as source_health
-from app.tasks import chains, extra_runs, lifecycle, upcoming
-from app.tasks import skips as task_skips
-from app.tasks.checks import near_misses
-from app.tasks.history import restoring
-from app.tasks.system import diagnosis
+from app.schedule_sync import health as source_health
+from app.tasks import lifecycle
+from app.tasks.actions import extra_runs, restoring
+from app.tasks.actions import skips as task_skips
+from app.tasks.actions.bulk_retries import Selection
+from app.tasks.timing import chains, upcoming
+from app.tasks.warnings import near_misses
 from punctual import schedule_types
 from web.access import auth
 from web.ui import charts, filters, form_values, once, refusals, rendering
-from web.ui.fields import run_dialog
+from web.ui.fields import run_dialog, wording
 from web.ui.incidents import failed_runs
 from web.ui.rendering import blp, page, redirect, redirect_back
-from web.ui.tasks import changes, pipeline, skips, task_actions, wording
+from web.ui.tasks import changes, pipeline, skips, task_actions
 
 HISTORY = 60
 """Number of runs in the chart of a task."""

@@ -14,7 +14,7 @@ from celery.worker import state
 
 from app import messages
 from app.broker import notices, queue_names
-from punctual.celery.reporting.reports import REPORT
+from punctual.celery.shared.reports import REPORT
 from workers.attempt import outcomes, revoked_runs, write_queue
 from workers.celery_internals import pool_internals, unacknowledged
 from workers.celery_internals.threads import broker_steps

@@ -6,7 +6,7 @@ from typing import Any
 
 from celery import Celery
 
-from punctual.celery.calling import sending
+from punctual.celery.shared import sending
 from punctual.converters import stored_values
 from punctual.execution import unwrapping
 from punctual.types import Json

@@ -7,8 +7,8 @@ from typing import Any
 import yaml
 
 from punctual import _time_limits, chain_order, schedule_types
-from punctual.cli import output, times
-from punctual.cli.commands.files import applied_states, field_types
+from punctual.cli import field_types, output, times
+from punctual.cli.commands.files import applied_states
 from punctual.cli.console import Console
 from punctual.cli.errors import clean, clean_json
 from punctual.cli.importers import yaml_tasks

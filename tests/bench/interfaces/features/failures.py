@@ -6,12 +6,12 @@ from datetime import UTC, datetime
 
 import httpx
 
-from app.tasks import bulk
+from app.tasks.actions import bulk
 from bench import environment, scale, usage
 from bench.interfaces.bench import Bench, unique
 from bench.interfaces.population import Fields
 from bench.interfaces.rows import BATCH
-from deploy.local import supervisor
+from deploy.server import supervisor
 
 CREATED_PER_SECOND = 150
 """The expected rate of creation. It decides how far ahead the slot of the tasks is."""

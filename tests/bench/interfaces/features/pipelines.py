@@ -3,8 +3,9 @@
 import time
 from collections.abc import Callable, Sequence
 
-from app.tasks import bulk, chains
-from app.upstream import awaited
+from app.pipelines import awaited
+from app.tasks.actions import bulk
+from app.tasks.timing import chains
 from bench import environment, scale
 from bench.interfaces import population
 from bench.interfaces.bench import Bench, unique

@@ -1,1 +1,0 @@
-"""Retry or cancel many runs at once."""

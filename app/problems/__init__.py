@@ -1,0 +1,1 @@
+"""The problems of the system itself: their kinds, their diagnosis and their incidents."""

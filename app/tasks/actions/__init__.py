@@ -1,0 +1,1 @@
+"""Operations that build on `lifecycle`."""

@@ -1,0 +1,1 @@
+"""Turns the fields that clients send into the columns of a task."""

@@ -1,0 +1,1 @@
+"""When a task runs: its chain and its coming slots."""

@@ -1,0 +1,1 @@
+"""Warnings about a task that is valid, but probably a mistake."""

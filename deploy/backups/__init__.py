@@ -1,1 +1,0 @@
-"""The parts of `deploy.backup` and `deploy.restore`, and the backup before an upgrade."""

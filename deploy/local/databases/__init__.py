@@ -1,1 +1,0 @@
-"""The embedded PostgreSQL and Redis, and their programs."""

@@ -1,1 +1,0 @@
-"""The sources of the settings of a server's processes."""

@@ -1,0 +1,1 @@
+"""The logins, certificates and ports for joined machines."""

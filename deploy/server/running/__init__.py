@@ -1,0 +1,1 @@
+"""A running server or joined machine."""

@@ -1,0 +1,1 @@
+"""Starts and stops the web, beat and worker processes."""

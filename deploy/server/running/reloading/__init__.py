@@ -1,0 +1,1 @@
+"""Replaces the processes without interrupting a run."""

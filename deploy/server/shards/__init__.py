@@ -1,0 +1,1 @@
+"""The addresses of shards, and the links between their databases."""

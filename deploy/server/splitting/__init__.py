@@ -1,0 +1,1 @@
+"""Divides the tasks among more databases."""

@@ -1,1 +1,0 @@
-"""Runs the local server as a service of systemd."""

@@ -1,1 +1,0 @@
-"""`punctual shards`, and the links through which shards read each other."""

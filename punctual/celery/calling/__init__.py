@@ -1,1 +1,0 @@
-"""Send calls through the app's own code, on Punctual's request."""

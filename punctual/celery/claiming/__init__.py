@@ -1,1 +1,0 @@
-"""Ask Punctual before the app executes a message."""

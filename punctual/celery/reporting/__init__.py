@@ -1,1 +1,0 @@
-"""Report the app's runs and workers to Punctual."""

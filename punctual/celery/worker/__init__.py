@@ -1,0 +1,1 @@
+"""A connected worker's main process."""

@@ -1,0 +1,1 @@
+"""The process beside a connected worker that talks to Punctual."""
