@@ -15,7 +15,7 @@ from app.enums import TaskState
 from app.models import Task
 from app.tasks.actions import skips
 from app.tasks.timing import chains, upcoming
-from app.tasks.warnings import shell_scripts
+from app.tasks.warnings import script_warnings
 from punctual import CurrentRun, schedule_types
 from punctual.errors import flat
 from web.access import auth
@@ -160,7 +160,7 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
         if planned_for:
             run = replace(run, planned_for=planned_for.astimezone(local_slot.tzinfo))
         json_values.check_json(vars(draft))
-        warnings = shell_scripts.warnings(draft.kwargs.get("argv")) if form.card == "command" else []
+        warnings = script_warnings.warnings(draft.kwargs.get("argv")) if form.card == "command" else []
         warnings += form.script_warnings()
         return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name, warnings=warnings)
     except errors.Invalid as exc:
