@@ -19,7 +19,7 @@ from app.forecast.groups import Group
 from app.forecast.outlook import Queue
 from app.forecast.queue_model import Loads
 from app.models import Task
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.fields import sent_back
 from app.tasks.warnings import losses, near_misses
 
@@ -134,7 +134,7 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
     others = _read_others(session, now, stored, task_id)
     before = groups.read(session, others.start, others.minutes, [task_id])
     with db.rolled_back(session):
-        locked = lifecycle.lock(session, task_id, changes=fields)
+        locked = locking.lock(session, task_id, changes=fields)
         earlier = losses.remember(locked)
         warnings = sent_back.change_warnings(fields, locked)
         task = lifecycle.change(session, now, task_id, fields, version=version)

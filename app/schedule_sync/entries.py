@@ -17,6 +17,7 @@ from app.runs import transitions
 from app.schedule_sync import unsent_runs
 from app.tasks import lifecycle
 from app.tasks.actions import bulk
+from app.tasks.pauses import pausing
 from app.tasks.timing import chains
 
 POSTPONED = 0
@@ -119,7 +120,7 @@ def remove(session: Session, now: datetime, source: str, keys: Collection[str]) 
 
 
 def _keep_disabled(session: Session, now: datetime, entry: SourceEntry, task: Task, *, digest: str) -> None:
-    lifecycle.disable_all(session, now, [task], DisabledReason.APP)
+    pausing.disable_all(session, now, [task], DisabledReason.APP)
     entry.task_version, entry.digest, entry.is_enabled = task.version, digest, False
 
 
@@ -142,7 +143,7 @@ def pause_released(session: Session, now: datetime, source: str) -> bool:
     of_source = select(SourceEntry.task_id).where(SourceEntry.source == source)
     query = select(Task).where(Task.id.in_(of_source), models.is_in_use(Task), Task.disabled_reason.is_(None))
     tasks = session.scalars(query.order_by(Task.id).limit(bulk.MAX_BULK).with_for_update()).all()
-    lifecycle.disable_all(session, now, tasks, DisabledReason.RELEASED)
+    pausing.disable_all(session, now, tasks, DisabledReason.RELEASED)
     # afterwards, because a beat may have fired these tasks until they were locked
     return len(tasks) == bulk.MAX_BULK or unsent_runs.give_back(session, now, source)
 

@@ -18,7 +18,7 @@ from app.tasks import lifecycle
 from app.tasks.actions import restoring
 from app.tasks.calendars import calendars
 from app.tasks.fields import columns
-from app.tasks.pauses import paused_slots
+from app.tasks.pauses import paused_slots, pausing
 from app.tasks.timing import upcoming
 from app.tasks.timing.one_time import is_one_time
 from punctual import schedule_types
@@ -95,7 +95,7 @@ def _change(
     start = rhythm.start(now, item, definition, task.last_run_at)
     changed = _differences(now, task, start.definition if restarts else _keep_anchor(task, definition))
     if changed.keys() & lifecycle.TIMING_FIELDS and _has_ended(session, now, definition):
-        lifecycle.disable_all(session, now, [task], DisabledReason.APP)
+        pausing.disable_all(session, now, [task], DisabledReason.APP)
         return
     if changed:
         lifecycle.change(session, now, task.id, changed)
@@ -103,7 +103,7 @@ def _change(
         count_from(entry, task, item)
     if restarts or ("schedule" in changed and is_one_time(task.schedule)):
         continue_after(task, now, start.after)
-    lifecycle.enable(session, now, task, "last" if restarts else "now")
+    pausing.enable(session, now, task, "last" if restarts else "now")
 
 
 def _keep_calendar(task: Task, schedule: Fields) -> Fields:

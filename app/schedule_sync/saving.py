@@ -17,9 +17,10 @@ from app.access import actors
 from app.enums import IN_USE, DisabledReason, TaskState
 from app.models import SourceEntry, Task
 from app.schedule_sync import defaults, earlier_tasks, entries, following, rhythm
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.checks import arguments
 from app.tasks.import_export import ownership
+from app.tasks.pauses import pausing
 from punctual.errors import error_lines
 
 Fields = Mapping[str, Any]
@@ -89,7 +90,7 @@ def adopt(session: Session, now: datetime, batch: Batch) -> None:
     for key, item in list(batch.unsaved.items()):
         if item["name"] not in ids:
             continue
-        task = lifecycle.lock(session, ids[item["name"]])
+        task = locking.lock(session, ids[item["name"]])
         entry = session.get(SourceEntry, task.id)
         obstacle = _find_obstacle(session, batch, item, task, entry)
         if task.state == TaskState.COMPLETED:
@@ -138,7 +139,7 @@ def bring_back(session: Session, now: datetime, batch: Batch) -> None:
         task_id = ids.pop(item["name"], None)
         if task_id is None:
             continue
-        task = lifecycle.lock(session, task_id, allows_deleted=True)
+        task = locking.lock(session, task_id, allows_deleted=True)
         entry = session.get(SourceEntry, task_id)
         if entry is None or _find_obstacle(session, batch, item, task, entry) is None:
             _take(session, now, batch, item["key"], task)
@@ -222,7 +223,7 @@ def _follow(session: Session, now: datetime, batch: Batch, entry: SourceEntry, t
     entry.is_static, entry.is_missing = item["is_static"], False
     with _rejecting(session, batch, key):
         if item["task"] is None:
-            lifecycle.disable_all(session, now, [task], DisabledReason.APP)
+            pausing.disable_all(session, now, [task], DisabledReason.APP)
             entry.is_enabled = False
         else:
             definition = _load(session, batch.source, item)
@@ -236,7 +237,7 @@ def _follow(session: Session, now: datetime, batch: Batch, entry: SourceEntry, t
         return
     is_rejected = key in batch.problems
     if is_rejected:  # its task still has the call that the app has replaced
-        lifecycle.disable_all(session, now, [task], DisabledReason.REJECTED)
+        pausing.disable_all(session, now, [task], DisabledReason.REJECTED)
     elif task.name != item["name"]:  # otherwise a new entry with the earlier name would take this task
         _try_rename(session, now, task, item["name"])
     entry.digest = "" if is_rejected else item["digest"]

@@ -1,12 +1,12 @@
-"""Register, change, pause, resume and delete tasks.
+"""Register, change and delete tasks.
 
 Each function takes a session and `now`, and never commits. `fields` are the result of loading `schemas.TaskSchema`.
 """
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any
 from uuid import UUID
 
 from sqlalchemy import select
@@ -18,25 +18,29 @@ from sqlalchemy.orm.attributes import flag_modified
 from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
 from app.dispatch import firing, from_end, outbox, positions, wakeup
-from app.enums import IN_USE, OPEN, WAITING, Action, DisabledReason, Reason, TaskState
-from app.messages import SYSTEM_PREFIX, resource_of
-from app.models import Run, SourceEntry, Task
+from app.enums import IN_USE, OPEN, WAITING, Action, Reason, TaskState
+from app.messages import resource_of
+from app.models import Run, Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
+from app.tasks import locking
 from app.tasks.calendars import calendars, retiming
 from app.tasks.checks import arguments
 from app.tasks.fields import columns, run_masks, sent_back
 from app.tasks.history import versions
-from app.tasks.pauses import paused_slots, stops
+from app.tasks.pauses import pausing
 from app.tasks.timing import chains, upcoming
-from app.tasks.timing.one_time import has_one_slot, is_one_time
+from app.tasks.timing.one_time import is_one_time
 from punctual import schedule_types
 
 Fields = Mapping[str, Any]
-Since = Literal["now", "last"]
 
 TIMING_FIELDS = frozenset({"schedule", "starts_at", "ends_at", "max_runs", "jitter"})
 """The fields that decide when a task is due."""
+
+_NAME_TAKEN = "Another task has this name. Choose a different one."
+_EMPTY_TASK = {column.key: None for column in Task.__table__.columns if column.server_default is None}
+_INSERT = insert(Task).on_conflict_do_nothing().returning(Task.id)
 
 
 def create(session: Session, now: datetime, fields: Fields) -> Task:
@@ -53,7 +57,7 @@ def create(session: Session, now: datetime, fields: Fields) -> Task:
     _record_created(session, now, [task])
     chains.link_one(session, task)
     if sent_back.is_paused(fields):
-        pause_all(session, now, [task], None)
+        pausing.pause_all(session, now, [task], None)
     return task
 
 
@@ -80,7 +84,7 @@ def create_many(session: Session, now: datetime, items: Sequence[Fields]) -> lis
         raise errors.Invalid(errors={"items": problems})
     for index, fields in enumerate(items):
         if sent_back.is_paused(fields):
-            created[index] = pause(session, now, created[index].id, None)
+            created[index] = pausing.pause(session, now, created[index].id, None)
     return created
 
 
@@ -111,7 +115,7 @@ def change(
 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if another task has the name.
     """
-    task = lock(session, task_id, version, changes=fields if links else ())
+    task = locking.lock(session, task_id, version, changes=fields if links else ())
     fields = sent_back.check_change(fields, task)
     fields = arguments.restore_secrets(fields, task)
     _check_change(session, task, fields)
@@ -149,7 +153,7 @@ def change(
                 columns.set_next_slot(task, now, since)
                 from_end.retime(session, now, [task])
             retiming.follow_jitter(task, now, previous_jitter if keeps_schedule else task.jitter)
-            mark_changed(session, task, now)
+            locking.mark_changed(session, task, now)
     except IntegrityError as exc:
         raise _name_taken(exc, {"name": [_NAME_TAKEN]}) from exc
     takes_name = task.state in IN_USE and (was_completed or task.name != passed_on[0])
@@ -214,155 +218,12 @@ def _record_due(session: Session, now: datetime, task: Task) -> None:
     session.refresh(task)
 
 
-def pause(
-    session: Session,
-    now: datetime,
-    task_id: UUID,
-    note: str | None,
-    *,
-    version: int | None = None,
-    keep_note: bool = False,
-    disables: bool = False,
-    until: datetime | None = None,
-) -> Task:
-    """Stop firing the slots of a task until it is resumed, or until a time. Runs that were already fired continue.
-
-    With `keep_note`, a task that is already paused keeps its note. The end of its pause is always replaced, and
-    it leaves a maintenance. With `disables`, the task is disabled for an import instead, and any pause stays.
-    Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if the task has completed.
-    """
-    task = lock(session, task_id, version)
-    if task.state == TaskState.COMPLETED:
-        raise errors.Conflict("A completed task cannot be paused: it has no slots left.")
-    check_until(now, until)
-    if disables:
-        disable_all(session, now, [task], task.disabled_reason or DisabledReason.IMPORT)
-    elif not task.has_pause or not keep_note:
-        pause_all(session, now, [task], note, until)
-    elif until != task.resumes_at or task.maintenance:
-        pause_all(session, now, [task], task.note, until)
-    return task
-
-
-def check_until(now: datetime, until: datetime | None) -> None:
-    """Raise Invalid if a pause could not end at this time."""
-    if until is not None and until <= now:
-        raise errors.Invalid(errors={"until": ["This time has passed. Choose a time in the future."]})
-
-
-def pause_all(
-    session: Session,
-    now: datetime,
-    locked: Sequence[Task],
-    note: str | None,
-    until: datetime | None = None,
-    maintenance: Since | None = None,
-) -> None:
-    """Pause tasks that this transaction has locked. None of them may be completed.
-
-    Without `maintenance`, a task leaves the maintenance that it was paused for.
-    """
-    with audit_log.log_changes(session, now, Action.PAUSE, locked):
-        for task in locked:
-            stops.pause(task, note, until, maintenance)
-            mark_changed(session, task, now)
-
-
-def disable_all(session: Session, now: datetime, locked: Sequence[Task], reason: str) -> None:
-    """Disable tasks that this transaction has locked. Their pauses stay, and their fired runs continue."""
-    changing = [task for task in locked if task.state in IN_USE and task.disabled_reason != reason]
-    # the last `pause` in the audit log names who has paused a task
-    by_action = {
-        Action.CHANGE: [task for task in changing if task.has_pause],
-        Action.PAUSE: [task for task in changing if not task.has_pause],
-    }
-    for action, tasks in by_action.items():
-        with audit_log.log_changes(session, now, action, tasks):
-            for task in tasks:
-                stops.disable(task, reason)
-                mark_changed(session, task, now, keeps_auto_pause=True)
-
-
-def enable(session: Session, now: datetime, task: Task, since: Since) -> None:
-    """Fire the slots of a disabled task again, unless it also has a pause."""
-    if task.disabled_reason is None:
-        return
-    if not task.has_pause:
-        resume_all(session, now, [task], since, enables=True)
-        return
-    with audit_log.log_changes(session, now, Action.CHANGE, [task]):
-        stops.enable(task)
-        # the end of the pause must not catch up on slots that the app did not want
-        if since == "now" and not task.predecessor_id and not has_one_slot(task, now):
-            paused_slots.settle(session, now, [task], catches_up=False)
-        mark_changed(session, task, now, keeps_auto_pause=True)
-
-
-def resume(
-    session: Session,
-    now: datetime,
-    task_id: UUID,
-    since: Since | None,
-    *,
-    version: int | None = None,
-    keep_pause: bool = False,
-) -> Task:
-    """Fire the slots of a paused task again.
-
-    With `since="now"`, slots that fell into the pause are skipped. With `since="last"`, the catch-up policy decides
-    about them. None means the choice of its maintenance, or else "now". If the only slot of the task fell into the
-    pause, it runs at once.
-
-    A disabled task is also enabled, unless it follows an entry of an app. With `keep_pause`, it is only enabled.
-
-    Raise NotFound, PreconditionFailed, Forbidden, or Conflict if the task has completed.
-    """
-    task = lock(session, task_id, version)
-    if task.state == TaskState.COMPLETED:
-        raise errors.Conflict("A completed task cannot be resumed: it has no slots left.")
-    enables = task.disabled_reason is not None and session.get(SourceEntry, task.id) is None
-    if keep_pause:
-        if enables:
-            enable(session, now, task, since or "now")
-    elif task.has_pause or enables:
-        resume_all(session, now, [task], since, enables=enables)
-    return task
-
-
-def resume_all(
-    session: Session, now: datetime, locked: Sequence[Task], since: Since | None, *, enables: bool = False
-) -> None:
-    """End the pauses of tasks that this transaction has locked. Without `enables`, disabled tasks stay disabled."""
-    with audit_log.log_changes(session, now, Action.RESUME, locked):
-        if enables:
-            for task in locked:
-                stops.enable(task)
-        enabled = [task for task in locked if task.disabled_reason is None]
-        catching_up = [task for task in enabled if catches_up(task, since)]
-        skipping = [task for task in enabled if not catches_up(task, since)]
-        paused_slots.settle(session, now, catching_up, catches_up=True)
-        paused_slots.settle(session, now, skipping, catches_up=False)
-        for task in enabled:
-            task.resumed_at = now
-        for task in locked:
-            if paused_slots.has_future(task, now):
-                stops.end_pause(task)
-            else:
-                stops.complete(task)
-            mark_changed(session, task, now)
-
-
-def catches_up(task: Task, since: Since | None) -> bool:
-    """Return whether the catch-up policy decides about the slots of a pause. Otherwise they are skipped."""
-    return (since or task.maintenance) == "last"
-
-
 def delete(session: Session, now: datetime, task_id: UUID, *, version: int | None = None) -> Task:
     """Delete a task and cancel its waiting runs. Past runs are kept.
 
     Raise NotFound, PreconditionFailed, Forbidden, or Conflict if it has followers.
     """
-    task = lock(session, task_id, version)
+    task = locking.lock(session, task_id, version)
     delete_all(session, now, [task])
     chains.require_unfollowed(session, [task.id])
     return task
@@ -376,50 +237,9 @@ def delete_all(session: Session, now: datetime, locked: Sequence[Task]) -> None:
             task.state = TaskState.DELETED
             task.resumes_at = None
             positions.move_to(task, None)
-            mark_changed(session, task, now)
+            locking.mark_changed(session, task, now)
     transitions.cancel_waiting(session, now, [task.id for task in locked], Reason.TASK_DELETED)
     api_keys.subtract_tasks(session, in_use)
-
-
-_NAME_TAKEN = "Another task has this name. Choose a different one."
-_EMPTY_TASK = {column.key: None for column in Task.__table__.columns if column.server_default is None}
-_INSERT = insert(Task).on_conflict_do_nothing().returning(Task.id)
-
-
-def mark_changed(session: Session, task: Task, now: datetime, *, keeps_auto_pause: bool = False) -> None:
-    """Give a task a new version, and wake the beat that writes it to Redis."""
-    task.version += 1
-    task.updated_at = now
-    if not keeps_auto_pause:
-        task.auto_pause_reason = None
-    wakeup.send(session, task.bucket)
-
-
-def lock(
-    session: Session,
-    task_id: UUID,
-    version: int | None = None,
-    *,
-    allows_deleted: bool = False,
-    changes: Collection[str] = (),
-) -> Task:
-    """Lock a task for a client's change. Raise NotFound, PreconditionFailed, or Forbidden for a system task.
-
-    `changes` are the fields that will change.
-    """
-    if "name" in changes or "schedule" in changes:
-        chains.lock_with_followers(session, task_id)
-    query = select(Task).where(Task.id == task_id)
-    if not allows_deleted:
-        query = query.where(Task.state != TaskState.DELETED)
-    task = session.scalars(query.with_for_update()).one_or_none()
-    if task is None:
-        raise errors.NotFound("There is no such task.")
-    if task.target.startswith(SYSTEM_PREFIX):
-        raise errors.Forbidden("This is a system task of Punctual. It cannot be changed or run by hand.")
-    if version is not None and version != task.version:
-        raise errors.PreconditionFailed
-    return task
 
 
 def _copy_rows(session: Session, tasks: Mapping[int, Any]) -> None:

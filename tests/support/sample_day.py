@@ -16,6 +16,7 @@ from app.monitoring import causes, incidents
 from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.tasks import lifecycle
+from app.tasks.pauses import pausing
 from punctual.execution import output
 
 DOWN = {"type": "ConnectionError", "message": "payment gateway: 503 Service Unavailable (request id req_8fK2mQ91)"}
@@ -147,7 +148,7 @@ def fill() -> None:
         for task, (_, every, _, broken, error) in zip(tasks, TASKS, strict=True):
             if error:
                 _report(session, now, task.id, timedelta(seconds=broken), timedelta(seconds=every))
-        lifecycle.pause(session, now, tasks[-1].id, "Waits for the new certificate authority.")
+        pausing.pause(session, now, tasks[-1].id, "Waits for the new certificate authority.")
         session.execute(PAUSE, {"id": tasks[2].id})
         incidents.report(session, IncidentKind.PAUSED, [incidents.Problem(task_id=tasks[2].id, note=PAUSE_REASON)])
         session.execute(START, {"names": [TASKS[3][0], TASKS[4][0], TASKS[6][0]]})
@@ -256,7 +257,7 @@ def add_outages() -> None:
             incidents.report(session, kind, problems)
     operator = Actor(id="on-call", name="on-call", role=Role.OPERATOR, via=Via.PAGE)
     with db.transaction(actor=operator) as session:
-        lifecycle.pause(session, db.now(session), tasks[-1].id, "The provider migrates its servers until Friday.")
+        pausing.pause(session, db.now(session), tasks[-1].id, "The provider migrates its servers until Friday.")
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from app.queries.output import whole_text
 from app.runs import other_arguments, transitions
 from app.schedules import timezones
 from app.schemas.fields import Choice, Text
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.actions import bulk_cancellations, bulk_retries
 from app.tasks.timing import chains
 from app.tasks.warnings import consequences, near_misses
@@ -237,7 +237,7 @@ def save_arguments(run_id: UUID) -> flask.Response:
     version = flask.request.args.get("version", type=int)
     with auth.transaction() as session:
         run = queries.run(session, run_id).run
-        task = lifecycle.lock(session, run.task_id, version)
+        task = locking.lock(session, run.task_id, version)
         if not other_arguments.differ(run, task):
             raise errors.Conflict("This run has no other arguments than its task. Nothing was changed.")
         lifecycle.change(session, db.now(session), task.id, queries.own_arguments(run))

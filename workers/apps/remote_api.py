@@ -28,9 +28,10 @@ from app.models import Run
 from app.schemas.fields import Text, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.actions import extra_runs
 from app.tasks.fields import sent_back
+from app.tasks.pauses import pausing
 from app.tasks.warnings import argument_warnings
 from punctual.errors import error_lines
 from workers.apps import shard_calls
@@ -186,7 +187,7 @@ def change_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Change the given fields of a task."""
     task_id = _pop_task_id(session, fields)
     changes = schemas.load(schemas.TaskChangeSchema(), fields)
-    warnings = sent_back.change_warnings(changes, lifecycle.lock(session, task_id, changes=changes))
+    warnings = sent_back.change_warnings(changes, locking.lock(session, task_id, changes=changes))
     task = lifecycle.change(session, now, task_id, changes)
     return _with_warnings(_dump_task(task), [*warnings, *argument_warnings.of_task(session, task)])
 
@@ -197,14 +198,14 @@ def pause_task(session: Session, now: datetime, fields: Fields) -> Fields:
     task_id = _pop_task_id(session, fields)
     given = schemas.load(schemas.PauseSchema(), fields)
     note, until = given.get("note"), given.get("until")
-    return _dump_task(lifecycle.pause(session, now, task_id, note, keep_note="note" not in given, until=until))
+    return _dump_task(pausing.pause(session, now, task_id, note, keep_note="note" not in given, until=until))
 
 
 @write_call
 def resume_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Resume a paused task, from `now` or from the `last` slot that was fired."""
     task_id = _pop_task_id(session, fields)
-    return _dump_task(lifecycle.resume(session, now, task_id, schemas.load(ResumeFromSchema(), fields)["since"]))
+    return _dump_task(pausing.resume(session, now, task_id, schemas.load(ResumeFromSchema(), fields)["since"]))
 
 
 @write_call

@@ -15,7 +15,7 @@ from app.models import Task
 from app.obstacles import inspection
 from app.queries import previews
 from app.tasks import lifecycle
-from app.tasks.pauses import paused_slots, stops
+from app.tasks.pauses import paused_slots, pausing, stops
 from app.tasks.timing import chains
 from app.tasks.warnings import consequences
 
@@ -64,7 +64,7 @@ def pause(
     note: str | None,
     *,
     until: datetime | None = None,
-    since: lifecycle.Since = "now",
+    since: pausing.Since = "now",
     dry_run: bool = False,
 ) -> BulkResult:
     """Pause active tasks. Tasks that are already paused keep their notes and the ends of their pauses.
@@ -73,7 +73,7 @@ def pause(
     A pause of all tasks with a note is a maintenance. When it ends, they resume from `since`. A task whose
     pause ends meanwhile joins it.
     """
-    lifecycle.check_until(now, until)
+    pausing.check_until(now, until)
     is_unpaused = (Task.state == TaskState.ACTIVE) | stops.IS_ONLY_DISABLED
     query = _matching(session, filters, TaskState.ACTIVE, is_unpaused)
     if dry_run:
@@ -81,10 +81,10 @@ def pause(
     is_of_all = not any(value for name, value in filters.items() if name not in {"state", "as_of"})
     if note and is_of_all:
         tasks, more = _lock_for_maintenance(session, query, note)
-        lifecycle.pause_all(session, now, tasks, note, until, since)
+        pausing.pause_all(session, now, tasks, note, until, since)
     else:
         tasks, more = _lock(session, query)
-        lifecycle.pause_all(session, now, tasks, note, until)
+        pausing.pause_all(session, now, tasks, note, until)
     return BulkResult(tasks=len(tasks), more=more)
 
 
@@ -105,21 +105,21 @@ def _lock_for_maintenance(session: Session, query: Select[Task], note: str) -> t
 
 
 def change_maintenance(
-    session: Session, now: datetime, note: str, until: datetime | None, since: lifecycle.Since, *, dry_run: bool = False
+    session: Session, now: datetime, note: str, until: datetime | None, since: pausing.Since, *, dry_run: bool = False
 ) -> BulkResult:
     """Change when and how the tasks of a maintenance resume."""
-    lifecycle.check_until(now, until)
+    pausing.check_until(now, until)
     query = _matching(session, {"maintenance": note}, TaskState.PAUSED)
     differs = Task.resumes_at.is_distinct_from(until) | (Task.maintenance != since)
     if dry_run:
         return _dry_result(session, now, query.where(differs))
     tasks, more = _lock(session, query.where(differs))
-    lifecycle.pause_all(session, now, tasks, note, until, since)
+    pausing.pause_all(session, now, tasks, note, until, since)
     return BulkResult(tasks=len(tasks), more=more)
 
 
 def resume(
-    session: Session, now: datetime, filters: Fields, since: lifecycle.Since | None, *, dry_run: bool = False
+    session: Session, now: datetime, filters: Fields, since: pausing.Since | None, *, dry_run: bool = False
 ) -> BulkResult:
     """End pauses. Disabled tasks stay disabled."""
     query = _matching(session, filters, TaskState.PAUSED, stops.IS_PAUSED)
@@ -131,19 +131,19 @@ def resume(
     for task in tasks:
         if clock.monotonic() > deadline:  # counting the slots of a long pause takes long
             break
-        catches_up = lifecycle.catches_up(task, since)
+        catches_up = pausing.catches_up(task, since)
         if catches_up and paused_slots.may_have_backlog(task):
             with_backlogs.append(task)
             continue
         if not catches_up:
             paused_slots.prepare(session, now, task)
         resumed.append(task)
-    lifecycle.resume_all(session, now, resumed, since)
+    pausing.resume_all(session, now, resumed, since)
     for first in range(0, len(with_backlogs), RESUME_STEP):
         if resumed and clock.monotonic() > deadline:
             break
         step = with_backlogs[first : first + RESUME_STEP]
-        lifecycle.resume_all(session, now, step, since)
+        pausing.resume_all(session, now, step, since)
         resumed += step
     more = more or len(resumed) < len(tasks)
     return BulkResult(tasks=len(resumed), more=more, warnings=inspection.summarize(session, resumed))

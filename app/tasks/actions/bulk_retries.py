@@ -44,7 +44,7 @@ from app.monitoring.bottlenecks import Capacity
 from app.monitoring.statistics import rollups
 from app.queries import previews
 from app.runs import attempts, limits, manual_retries, other_arguments
-from app.tasks import lifecycle
+from app.tasks import locking
 from app.tasks.actions import extra_runs
 from app.tasks.warnings import consequences
 
@@ -113,7 +113,7 @@ def retry_one(
     run_conditions.require_tag(old, tag)
     if not has_arguments:
         is_skipped = (*run_conditions.is_attempt(run_conditions.reference(old)), run_conditions.IS_LEFT_OUT)
-        lifecycle.lock(session, old.task_id)  # before the run, as everywhere
+        locking.lock(session, old.task_id)  # before the run, as everywhere
         db.execute(session, update(Run).where(*is_skipped).values(before_retry=text(manual_retries.SNAPSHOT)), {})
         extra_runs.backfill(session, now, old.task_id, [old.scheduled_for], old.id)
         session.refresh(old)

@@ -14,7 +14,7 @@ from app.dispatch import followers, wakeup
 from app.enums import Action, Role, Trigger
 from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import lifecycle
+from app.tasks import locking
 from app.tasks.checks import arguments
 from app.tasks.checks import waits as wait_checks
 from app.tasks.fields import run_masks
@@ -42,7 +42,7 @@ def run(
     actor = actors.current(session)
     if arguments_ and actor is not None and not actor.role.includes(Role.EDITOR):
         raise errors.Forbidden(f"Giving args or kwargs requires the role editor. Your key has the role {actor.role}.")
-    task = lifecycle.lock(session, task_id)
+    task = locking.lock(session, task_id)
     if arguments_:
         arguments_ = run_masks.restore(session, arguments_, task, shown)
         call = {**arguments.fields_to_check(arguments_, task), "may_omit": False}
@@ -82,7 +82,7 @@ def backfill(
     `publish_pending` sends them. The overlap policy does not apply, because a backfill must fill every slot.
     `run_id` is the id of the skipped run of a single slot, because that of a manual run cannot be computed.
     """
-    task = lifecycle.lock(session, task_id)
+    task = locking.lock(session, task_id)
     planned = upcoming.planned_times(task, now, slots)
     new = [
         transitions.NewRun(

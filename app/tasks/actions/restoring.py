@@ -19,7 +19,7 @@ from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.calendars import retiming
 from app.tasks.checks import arguments
 from app.tasks.fields import columns, queues
@@ -50,7 +50,7 @@ def restore(
     `expected` is the present version as the client knows it. Raise NotFound, PreconditionFailed, Forbidden, Invalid,
     or Conflict if the name is taken or there is nothing to restore.
     """
-    task = lifecycle.lock(session, task_id, expected, allows_deleted=True)
+    task = locking.lock(session, task_id, expected, allows_deleted=True)
     earlier = None if version is None else _find(session, task, version)
     if task.state == TaskState.DELETED:
         _undelete(session, now, task)
@@ -80,7 +80,7 @@ def reopen(session: Session, now: datetime, task: Task, name: str) -> None:
             _reopen_state(now, task, before)
             if actor and actor.key and ended_as not in IN_USE:
                 task.created_by = actor.key
-            lifecycle.mark_changed(session, task, now)
+            locking.mark_changed(session, task, now)
     except IntegrityError as exc:
         raise errors.Conflict(NAME_TAKEN.format(name)) from exc
     if shards.find_taken(session, [name]):
@@ -185,7 +185,7 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
             _set_state(now, task, before)
             if actor and actor.key:  # otherwise a key could exceed its `max_tasks` with the tasks of others
                 task.created_by = actor.key
-            lifecycle.mark_changed(session, task, now)
+            locking.mark_changed(session, task, now)
     except IntegrityError as exc:
         raise errors.Conflict(NAME_TAKEN.format(task.name)) from exc
     if task.state in IN_USE:

@@ -16,7 +16,7 @@ from app.enums import Action, TaskState
 from app.json_values import format_time
 from app.models import Run, Task
 from app.schedules import policies
-from app.tasks import lifecycle
+from app.tasks import locking
 from app.tasks.calendars import retiming
 from app.tasks.timing import chains, upcoming
 from punctual import schedule_types
@@ -72,7 +72,7 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if no slot is coming.
     """
-    task = lifecycle.lock(session, task_id, version)
+    task = locking.lock(session, task_id, version)
     if not can_skip(task, chains.predecessors(session, task)):
         raise errors.Conflict(from_end.SKIP_ERROR)
     _follow_edits(session, now, task)
@@ -96,7 +96,7 @@ def unskip(
 
     Raise NotFound, PreconditionFailed, Forbidden, or Conflict if the slot is not skipped or was recorded already.
     """
-    task = lifecycle.lock(session, task_id, version)
+    task = locking.lock(session, task_id, version)
     _follow_edits(session, now, task)
     skips = _unfired(task)
     key = policies.skip_key(slot) if slot else min(skips, default="")

@@ -14,8 +14,7 @@ from app import clock, errors, queries, shards
 from app.dispatch import planning
 from app.enums import IN_USE, TaskState
 from app.models import Task
-from app.tasks import lifecycle
-from app.tasks.pauses import stops
+from app.tasks.pauses import pausing, stops
 from app.tasks.timing import chains, one_time
 
 BATCH = 500
@@ -67,13 +66,13 @@ def _resume(session: Session, tasks: Sequence[Task], until: datetime) -> int:
 def _end_pauses(session: Session, until: datetime, tasks: Sequence[Task], maintenance: Any | None) -> None:
     end = until - planning.MICROSECOND
     if maintenance is None:
-        lifecycle.resume_all(session, end, tasks, None)
+        pausing.resume_all(session, end, tasks, None)
         return
     # Resuming first skips the slots of the task's own pause. But it would start the only run of a one-time task.
     one_time_ids = chains.find_one_time(session, [task for task in tasks if task.predecessor_id])
     recurring = [task for task in tasks if task.id not in one_time_ids and not one_time.has_one_slot(task, end)]
-    lifecycle.resume_all(session, end, recurring, None)
-    lifecycle.pause_all(session, end, [task for task in tasks if task.state in IN_USE], *maintenance)
+    pausing.resume_all(session, end, recurring, None)
+    pausing.pause_all(session, end, [task for task in tasks if task.state in IN_USE], *maintenance)
 
 
 def _find_maintenance(session: Session, note: str, until: datetime) -> Any | None:

@@ -24,6 +24,7 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
 from app.tasks.fields import columns, sent_back
 from app.tasks.import_export import outcomes
+from app.tasks.pauses import pausing
 from app.tasks.timing import chains
 from app.tasks.timing.one_time import is_one_time
 from punctual import schedule_types
@@ -85,7 +86,7 @@ def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Crea
     _pause(session, now, paused)
     if disabled := [task.id for index, task in tasks.items() if items[index].get("disabled")]:
         rows = session.scalars(select(Task).where(Task.id.in_(disabled))).all()
-        lifecycle.disable_all(session, now, rows, DisabledReason.APPLY)
+        pausing.disable_all(session, now, rows, DisabledReason.APPLY)
     return Created(tasks, warnings)
 
 
@@ -95,9 +96,9 @@ def follow_file(session: Session, now: datetime, item: Fields, task: Task) -> di
     if item.get("disabled") and task.disabled_reason is None:
         if problems := nodes.upgrade_errors(session, releases.used_by("task", {"disabled": True})):
             raise errors.Invalid(errors=problems)
-        lifecycle.disable_all(session, now, [task], DisabledReason.APPLY)
+        pausing.disable_all(session, now, [task], DisabledReason.APPLY)
     elif item.get("disabled") is False and task.disabled_reason == DisabledReason.APPLY:
-        lifecycle.enable(session, now, task, "now")
+        pausing.enable(session, now, task, "now")
     for name, value in before.items():
         if value != getattr(task, name):
             return {name: {"before": value, "after": getattr(task, name)}}
@@ -226,12 +227,12 @@ def _pause(session: Session, now: datetime, items: Mapping[UUID, Fields]) -> Non
             maintenance = origin.get("maintenance") if item.get("note") else None
             pauses.setdefault((item.get("note"), item.get("resumes_at"), maintenance), []).append(task)
     for pause, paused in pauses.items():
-        lifecycle.pause_all(session, now, paused, *pause)
+        pausing.pause_all(session, now, paused, *pause)
     for task in tasks:
         origin = origins[task.id]
         task.auto_pause_reason = origin.get("auto_pause_reason")
         if "disabled_reason" in origin:
-            lifecycle.disable_all(session, now, [task], origin["disabled_reason"])
+            pausing.disable_all(session, now, [task], origin["disabled_reason"])
     followers = [task for task in tasks if chains.is_follower(task.schedule) and _is_trusted(session, items[task.id])]
     outcomes.record(session, now, {task: items[task.id] for task in followers})
 

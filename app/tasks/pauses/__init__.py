@@ -1,1 +1,1 @@
-"""The end of a pause, and the slots and runs that it has held back."""
+"""Pauses, and the slots and runs that they have held back."""

@@ -15,7 +15,7 @@ from app import db
 from app.dispatch import outbox, wakeup
 from app.enums import Role
 from app.models import Source
-from app.tasks import lifecycle
+from app.tasks.pauses import pausing
 from web.access import auth
 
 TEAM = {"labels": {"team": "billing"}}
@@ -249,7 +249,7 @@ def test_beats_are_woken_after_the_commit_of_a_change_and_not_after_a_rollback(c
     client.patch(f"/api/v1/tasks/{task['id']}", json={"target": "no.such"})
     assert count_wakeups(listener) == 0
     with suppress(LookupError), db.transaction() as session:
-        lifecycle.pause(session, db.now(session), UUID(task["id"]), None)
+        pausing.pause(session, db.now(session), UUID(task["id"]), None)
         raise LookupError
     assert count_wakeups(listener) == 0
     listener.close()

@@ -19,6 +19,7 @@ from app.runs import transitions
 from app.runs.attempts import claims, endings
 from app.tasks import lifecycle
 from app.tasks.actions import bulk, bulk_cancellations
+from app.tasks.pauses import pausing
 from beat import redbeat_sync
 
 COUNT = 12
@@ -144,7 +145,7 @@ def test_a_change_of_a_task_locks_its_runs_in_order(tasks):
 def test_a_maintenance_locks_active_tasks_and_timed_pauses_in_one_order(tasks):
     with db.transaction() as session:
         now = db.now(session)
-        lifecycle.pause(session, now, tasks[0].id, None, until=now + timedelta(hours=1))
+        pausing.pause(session, now, tasks[0].id, None, until=now + timedelta(hours=1))
     pause = in_transaction(lambda session, now, _: bulk.pause(session, now, {}, "upgrade"))
     assert locked_beyond_first(Task, lambda: pause(None)) == 0
 

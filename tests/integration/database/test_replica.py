@@ -21,6 +21,7 @@ from app.dispatch import firing, outbox
 from app.runs import transitions
 from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.real_clock
 
@@ -203,7 +204,7 @@ def test_a_server_that_is_not_a_replica_is_not_used(use, migrated, caplog):
 NOW = datetime.now(UTC)
 DECISIONS = {
     "fire": lambda session, task: firing.record_due(session, NOW, [task]),
-    "pause": lambda session, task: lifecycle.pause(session, NOW, task, None),
+    "pause": lambda session, task: pausing.pause(session, NOW, task, None),
     "change": lambda session, task: lifecycle.change(session, NOW, task, {"description": "other"}),
     "run": lambda session, task: extra_runs.run(session, NOW, task, None, None),
     "backfill": lambda session, task: extra_runs.backfill(session, NOW, task, []),

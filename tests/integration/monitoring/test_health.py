@@ -18,8 +18,8 @@ from app.monitoring.incidents import Problem
 from app.monitoring.statistics import rollups
 from app.queries.task_counts import health_counts
 from app.runs import transitions
-from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -87,7 +87,7 @@ def test_tasks_are_counted_and_listed_by_their_health(create, client):
     with db.transaction() as session:
         now = db.now(session)
         incidents.report(session, IncidentKind.LATE, [Problem(task_id=each.id) for each in (failing, late, paused)])
-        lifecycle.pause(session, now, paused.id, None)
+        pausing.pause(session, now, paused.id, None)
         ended = [finished.id, failed_once.id]
         session.execute(update(Task).where(Task.id.in_(ended)).values(state="completed", next_run_at=None))
     finish(failing, BUSY)

@@ -21,6 +21,7 @@ from app.monitoring.incidents import Problem
 from app.runs import transitions
 from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 from app.tasks.system import system_tasks
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -182,7 +183,7 @@ def test_a_task_that_punctual_pauses_after_failures_has_an_incident_until_it_is_
     assert (paused.kind, paused.note) == ("paused", "Paused by Punctual: its last run failed.")
     assert close() == 0
     with db.transaction() as session:
-        lifecycle.resume(session, db.now(session), task.id, "now")
+        pausing.resume(session, db.now(session), task.id, "now")
     assert close() == 1
     assert [each.kind for each in find_incidents(closed_at=None)] == ["failed"]
 
@@ -199,7 +200,7 @@ def test_a_task_that_cannot_be_planned_has_an_incident_until_a_person_changes_it
 
 def test_a_pause_by_a_person_is_not_an_incident(task):
     with db.transaction() as session:
-        lifecycle.pause(session, db.now(session), task.id, "the printer is away")
+        pausing.pause(session, db.now(session), task.id, "the printer is away")
     assert find_incidents() == []
 
 

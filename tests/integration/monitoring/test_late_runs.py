@@ -15,8 +15,8 @@ from app.enums import IncidentKind, IncidentSubject
 from app.models import Incident, Run, Task
 from app.monitoring import incidents
 from app.monitoring.statistics import rollups
-from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -46,8 +46,8 @@ def test_catching_up_the_slots_of_a_pause_is_no_incident(create, postbox, policy
         now = db.now(session)
         schedule = {"type": "interval", "every": 60, "anchor": (now - 10 * MINUTE).isoformat()}
         session.execute(update(Task).values(schedule=schedule, next_run_at=now - 10 * MINUTE))
-        lifecycle.pause(session, now, task.id, "maintenance")
-        lifecycle.resume(session, now, task.id, "last")
+        pausing.pause(session, now, task.id, "maintenance")
+        pausing.resume(session, now, task.id, "last")
     fire(postbox.publish, [task.id])
     while find_late_runs():
         pass

@@ -20,6 +20,7 @@ from app.runs import attempts, transitions
 from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -224,7 +225,7 @@ def test_a_task_is_paused_after_some_failures_in_a_row(reference):
     failing(manual(reference), retry_after=math.inf)
     assert state() == ("paused", "Paused by Punctual: its last 2 runs failed.")
     with db.transaction() as session:
-        lifecycle.resume(session, db.now(session), reference.task, "last")
+        pausing.resume(session, db.now(session), reference.task, "last")
     failing(manual(reference), retry_after=math.inf)
     assert state()[0] == "active"  # failures before the resume do not count
 

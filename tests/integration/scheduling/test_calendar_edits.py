@@ -16,6 +16,7 @@ from app.dispatch import firing, planning
 from app.models import Calendar
 from app.tasks import lifecycle
 from app.tasks.calendars import calendar_days, calendars, retiming
+from app.tasks.pauses import pausing
 from app.tasks.timing import upcoming
 from beat.chores import upkeep, work
 from beat.routines import calendar_renewal
@@ -102,7 +103,7 @@ def test_a_task_survives_a_calendar_without_working_days(travel, edit, fields, p
 def test_a_paused_task_that_an_edit_leaves_without_slots_keeps_the_end_of_its_pause(travel, fields):
     task = on_calendar(fields, "0 9 7 * *", "previous", ends_at=at(6))
     with db.transaction() as session:
-        lifecycle.pause(session, now(), task.id, None, until=at(10))
+        pausing.pause(session, now(), task.id, None, until=at(10))
     save(opened=[7])
     retime()
     assert (reread(task).state, bool(reread(task).resumes_at), reread(task).next_run_at) == ("paused", True, None)
@@ -202,8 +203,8 @@ def test_a_change_or_a_resume_before_the_chore_keeps_the_opened_slot(travel, fie
     save(opened=[6])
     with db.transaction() as session:
         lifecycle.change(session, now(), changed.id, {"max_runs": 5})
-        lifecycle.pause(session, now(), paused.id, None)
-        lifecycle.resume(session, now(), paused.id, "now")
+        pausing.pause(session, now(), paused.id, None)
+        pausing.resume(session, now(), paused.id, "now")
     assert [reread(task).next_run_at for task in (changed, paused)] == [at(6)] * 2
 
 

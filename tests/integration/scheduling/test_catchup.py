@@ -11,6 +11,7 @@ from app.dispatch import firing, planning
 from app.enums import Reason, RunState, TaskState
 from app.models import Task
 from app.tasks import lifecycle
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -119,7 +120,7 @@ def test_a_task_whose_slots_take_too_long_to_compute_is_paused_with_an_explanati
     assert "takes more than 2 s. Resume it from now, or give it an interval" in task.note
     assert not recorded(backlog)
     with db.transaction() as session:
-        assert lifecycle.resume(session, now(), task.id, "now").next_run_at > now() - timedelta(seconds=10)
+        assert pausing.resume(session, now(), task.id, "now").next_run_at > now() - timedelta(seconds=10)
 
 
 def test_a_task_that_changes_while_its_slots_are_computed_is_not_fired(postbox, monkeypatch, backlog):
@@ -129,7 +130,7 @@ def test_a_task_that_changes_while_its_slots_are_computed_is_not_fired(postbox, 
     def slowly(task, at, limit, **options):
         if limit == planning.MAX_TIME:
             with db.transaction() as session:  # this would wait if the row were locked
-                lifecycle.pause(session, now(), task.id, "by a person")
+                pausing.pause(session, now(), task.id, "by a person")
         return plan(task, at, limit, **options)
 
     monkeypatch.setattr(planning, "plan", slowly)
@@ -160,8 +161,8 @@ def test_resuming_from_now_records_the_slots_of_the_pause_as_skipped(fields):
     task = make(fields, schedule=every(60, ago=300))
     make_due(task, ago=timedelta(seconds=300))
     with db.transaction() as session:
-        lifecycle.pause(session, now(), task.id, "for a while")
-        task = lifecycle.resume(session, now(), task.id, "now")
+        pausing.pause(session, now(), task.id, "for a while")
+        task = pausing.resume(session, now(), task.id, "now")
     assert task.state == TaskState.ACTIVE
     assert task.next_run_at > now()
     [run] = recorded(task)
@@ -189,8 +190,8 @@ def test_a_task_whose_only_slot_was_during_its_pause_runs_when_it_is_resumed(fie
     task = make(fields, at=registered, catchup={"policy": policy, "window": None}, **task_fields)
     slot = task.next_run_at
     with db.transaction() as session:
-        lifecycle.pause(session, registered, task.id, "maintenance")
-        task = lifecycle.resume(session, now(), task.id, since)
+        pausing.pause(session, registered, task.id, "maintenance")
+        task = pausing.resume(session, now(), task.id, since)
     assert task.state == TaskState.COMPLETED
     [run] = recorded(task)
     assert (run.scheduled_for, run.state, run.missed) == (slot, RunState.PENDING, 0)

@@ -10,6 +10,7 @@ from app import db
 from app.dispatch import planning
 from app.models import Task
 from app.tasks import lifecycle
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 HOUR = timedelta(hours=1)
@@ -58,9 +59,9 @@ def test_a_paused_task_keeps_its_missed_slots_when_it_is_changed(fields, postbox
     slot = planning.timetable(task, now()).next_after(now() - 5 * HOUR - timedelta(minutes=2))
     with db.transaction() as session:
         session.execute(update(Task).values(next_run_at=slot))
-        lifecycle.pause(session, now(), task.id, None)
+        pausing.pause(session, now(), task.id, None)
     change(task, **{name: value or task.schedule for name, value in fields_.items()})
     with db.transaction() as session:
-        lifecycle.resume(session, now(), task.id, "last")
+        pausing.resume(session, now(), task.id, "last")
     fire(postbox.publish, [task.id])
     assert len(recorded(task)) in {5, 6}  # jitter may delay the last one

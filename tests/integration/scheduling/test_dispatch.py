@@ -15,6 +15,7 @@ from app.messages import RunReference
 from app.models import Run, Task
 from app.runs import transitions
 from app.tasks import lifecycle
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -116,7 +117,7 @@ def test_a_task_is_completed_after_max_runs(fields, postbox):
     assert reread(task).state == TaskState.COMPLETED
 
 
-@pytest.mark.parametrize("change", [lifecycle.pause, lambda s, n, i, _: lifecycle.delete(s, n, i)])
+@pytest.mark.parametrize("change", [pausing.pause, lambda s, n, i, _: lifecycle.delete(s, n, i)])
 def test_paused_and_deleted_tasks_are_not_fired(fields, postbox, change):
     task = make(fields, schedule={"type": "now"})
     with db.transaction() as session:

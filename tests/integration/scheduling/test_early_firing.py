@@ -18,6 +18,7 @@ from app.models import Run, Task
 from app.runs import transitions
 from app.tasks import lifecycle
 from app.tasks.actions import bulk_retries, extra_runs
+from app.tasks.pauses import pausing
 from beat import redbeat_entries
 from beat.routines import forerunner
 
@@ -58,7 +59,7 @@ def test_few_tasks_and_a_distant_burst_are_not_fired_early(bursts):
 
 
 def pause(session, now, task):
-    lifecycle.pause(session, now, task.id, None)
+    pausing.pause(session, now, task.id, None)
 
 
 def delete(session, now, task):

@@ -9,7 +9,7 @@ from support.firing import every, fire, make, make_due, recorded
 
 from app import db
 from app.models import Task
-from app.tasks import lifecycle
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -18,7 +18,7 @@ def test_a_missing_or_paused_task_has_no_next_slot_and_a_later_one_keeps_its_own
     missing, paused, later = uuid4(), make(fields, schedule=every(3600, 1)), make(fields, schedule=every(3600, 1))
     make_due(paused, timedelta(seconds=1))
     with db.transaction() as session:
-        lifecycle.pause(session, db.now(session), paused.id, None)
+        pausing.pause(session, db.now(session), paused.id, None)
     fired = fire(postbox.publish, [missing, paused.id, later.id])
     assert (fired.runs, fired.next_run_at) == ([], {missing: None, paused.id: None, later.id: later.next_run_at})
 

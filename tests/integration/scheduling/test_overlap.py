@@ -13,8 +13,8 @@ from app.dispatch import outbox
 from app.enums import Reason, TaskState
 from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -195,7 +195,7 @@ def test_resuming_from_the_last_slot_fires_the_slots_of_the_pause(fields, postbo
     task = make(fields, schedule=every(60, ago=300), catchup={"policy": "all", "window": None})
     make_due(task, ago=timedelta(seconds=300))
     with db.transaction() as session:
-        lifecycle.pause(session, now(), task.id, None)
-        lifecycle.resume(session, now(), task.id, "last")
+        pausing.pause(session, now(), task.id, None)
+        pausing.resume(session, now(), task.id, "last")
     fire(postbox.publish, [task.id])
     assert len(recorded(task)) == 6

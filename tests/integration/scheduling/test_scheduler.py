@@ -14,6 +14,7 @@ from app.models import Run, Task
 from app.runs import limits
 from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 from beat import buckets, pacing, redbeat_entries, redbeat_sync, scheduler
 from beat.chores.repairs import Repairs
 from beat.chores.turns import TurnResult
@@ -121,10 +122,10 @@ def test_resuming_a_task_with_a_dense_rule_after_days_does_not_block_the_beat(
     task = create(fields, schedule={"type": "rrule", "rule": rule, "starts": "2026-01-01T00:00:00Z"})
     with db.transaction() as session:
         now = db.now(session)
-        lifecycle.pause(session, now, task.id, None)
+        pausing.pause(session, now, task.id, None)
         session.execute(update(Task).where(Task.id == task.id).values(next_run_at=now - timedelta(days=3)))
         session.expire_all()
-        lifecycle.resume(session, now, task.id, "last")
+        pausing.resume(session, now, task.id, "last")
     neighbour = create(fields, schedule={"type": "now"})
     beat.tick()
     assert [message.reference.task for message in postbox.sent] == [neighbour.id]
@@ -175,7 +176,7 @@ def test_the_entry_of_a_paused_or_deleted_task_is_deleted(beat, fields, redis_cl
     assert entries(redis_client) == 1
     with db.transaction() as session:
         if change == "pause":
-            lifecycle.pause(session, db.now(session), task.id, None)
+            pausing.pause(session, db.now(session), task.id, None)
         else:
             lifecycle.delete(session, db.now(session), task.id)
     beat.tick()

@@ -9,10 +9,11 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.actions import extra_runs, skips
 from app.tasks.fields import sent_back
 from app.tasks.import_export import definitions
+from app.tasks.pauses import pausing
 from app.tasks.timing import upcoming as task_upcoming
 from app.tasks.warnings import losses, near_misses
 from web.access import auth
@@ -187,7 +188,7 @@ def _change(
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
-        locked = lifecycle.lock(session, task_id, changes=fields)
+        locked = locking.lock(session, task_id, changes=fields)
         before = losses.remember(locked)
         warnings = sent_back.change_warnings(fields, locked)
         now = db.now(session)
@@ -221,7 +222,7 @@ def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, di
     note, keep_note = fields.get("note"), "note" not in fields
     is_of_import = fields == {"note": "disabled in the imported schedule"}  # the command line of 0.9.0 disables so
     with auth.transaction() as session:
-        task = lifecycle.pause(
+        task = pausing.pause(
             session,
             db.now(session),
             task_id,
@@ -246,7 +247,7 @@ def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Sa
     """
     keep_pause = fields.get("keep_pause", False)
     with auth.transaction() as session:
-        task = lifecycle.resume(
+        task = pausing.resume(
             session, db.now(session), task_id, fields["since"], version=query["version"], keep_pause=keep_pause
         )
         [saved] = near_misses.of_tasks(session, [task])

@@ -12,8 +12,9 @@ from sqlalchemy.orm import Session
 from app import db, errors, queries, schemas, shards
 from app.enums import Role
 from app.obstacles import inspection
-from app.tasks import lifecycle
+from app.tasks import lifecycle, locking
 from app.tasks.actions import extra_runs
+from app.tasks.pauses import pausing
 from app.tasks.timing import chains
 from app.tasks.warnings import argument_warnings, consequences
 from web.access import auth, routes
@@ -42,10 +43,10 @@ def pause(session: Session, now: datetime, task_id: UUID, *, leaves_maintenance:
     """
     fields = schemas.load(schemas.PauseSchema(), {"note": flask.request.form.get("note", "").strip() or None})
     until = pause_end()
-    task = lifecycle.lock(session, task_id)
+    task = locking.lock(session, task_id)
     if task.has_pause and not (leaves_maintenance and task.maintenance):
         return False
-    lifecycle.pause(session, now, task_id, fields["note"], until=until)
+    pausing.pause(session, now, task_id, fields["note"], until=until)
     return True
 
 
@@ -61,10 +62,10 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     if task_id not in versions:
         queries.task(session, task_id)  # reports a deleted task
         return False
-    task = lifecycle.lock(session, task_id, versions[task_id])
+    task = locking.lock(session, task_id, versions[task_id])
     if not task.has_pause:
         raise errors.Conflict(f"{task.name} is not paused in Punctual, but its entry is disabled.")
-    lifecycle.resume_all(session, now, [task], resume_from())
+    pausing.resume_all(session, now, [task], resume_from())
     flash_warnings(inspection.summarize(session, [task]))
     return True
 
@@ -83,10 +84,10 @@ def flash_warnings(warnings: Sequence[str]) -> None:
         flask.flash(warning[:300], "lasting")
 
 
-def resume_from() -> lifecycle.Since | None:
+def resume_from() -> pausing.Since | None:
     """Return the request's choice about the slots of a pause, or None if it has none."""
     chosen = flask.request.values.get("from")
-    since: lifecycle.Since | None = schemas.load(schemas.ResumeSchema(), {"from": chosen} if chosen else {})["since"]
+    since: pausing.Since | None = schemas.load(schemas.ResumeSchema(), {"from": chosen} if chosen else {})["since"]
     return since
 
 
