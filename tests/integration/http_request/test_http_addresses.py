@@ -1,4 +1,4 @@
-"""Which addresses `http.request` connects to. All are on loopback; unit/test_internal_hosts.py has the others."""
+"""Which addresses `http.request` connects to. All are on loopback; test_safe_http.py has the others."""
 
 import socket
 import threading

@@ -71,7 +71,9 @@ def test_the_servers_stop_if_an_ide_kills_pytest(env):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("arguments", [["tests/unit/test_sampling.py"], ["--collect-only", str(RULES / TEST[0])]])
+@pytest.mark.parametrize(
+    "arguments", [["tests/unit/app/telemetry/test_tracing_sampling.py"], ["--collect-only", str(RULES / TEST[0])]]
+)
 def test_unit_tests_and_a_collection_start_no_server(env, tmp_path, arguments):
     env["TMPDIR"] = str(tmp_path)
     with subprocess.Popen([*COMMAND, *arguments], cwd=ROOT, env=env, stdout=subprocess.PIPE) as process:
