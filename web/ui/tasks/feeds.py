@@ -1,7 +1,6 @@
 """Calendar feeds with the next slots of tasks. Calendar programs cannot sign in, so the address itself is signed."""
 
 import hashlib
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -27,9 +26,6 @@ from web.ui.rendering import blp
 MAX_TASKS = 100
 MAX_SLOTS_PER_TASK = 50
 MAX_EVENTS = 1_000
-
-MAX_LINE = 75
-"""Bytes after which RFC 5545 continues a line on the next one."""
 
 Event = tuple[datetime, Task]
 
@@ -57,8 +53,8 @@ def calendar(token: str) -> flask.Response:
     # after the transaction, because computing the slots of a schedule may take long, and needs no query
     others = _events(session, [task for task in tasks if not task.predecessor_id], now)
     events = sorted([*of_followers, *others], key=lambda event: event[0])[:MAX_EVENTS]
-    lines = _lines(selection.get("name", "Punctual"), events, now)
-    return flask.Response("".join(map(_fold, lines)), content_type="text/calendar; charset=utf-8")
+    feed = _write(selection.get("name", "Punctual"), events, now)
+    return flask.Response(feed, content_type="text/calendar; charset=utf-8")
 
 
 def _signers() -> Iterator[URLSafeSerializer]:
@@ -102,23 +98,19 @@ def _events(session: Session, tasks: Sequence[Task], now: datetime) -> Iterator[
                 yield from ((slot, task) for slot in skips.running_slots(session, task, now, MAX_SLOTS_PER_TASK))
 
 
-def _lines(name: str, events: Sequence[Event], now: datetime) -> Iterator[str]:
-    yield from ("BEGIN:VCALENDAR", "VERSION:2.0", "PRODID:-//Punctual//EN", f"X-WR-CALNAME:{_escape(name)}")
+def _write(name: str, events: Sequence[Event], now: datetime) -> bytes:
+    import icalendar  # noqa: PLC0415 - few processes ever need it
+
+    def text(value: str) -> icalendar.vText:
+        return icalendar.vText(value.replace("\\N", "\\\N{WORD JOINER}N"))  # the library would write a line break
+
+    feed = icalendar.Calendar({"version": "2.0", "prodid": "-//Punctual//EN", "x-wr-calname": text(name)})
+    descriptions = {task: f"{task.target}: {wording.schedule_text(task)}" for task in {task for _, task in events}}
     for slot, task in events:
-        yield "BEGIN:VEVENT"
-        yield f"UID:{task.id}-{slot:%Y%m%dT%H%M%SZ}@punctual"
-        yield f"DTSTAMP:{now:%Y%m%dT%H%M%SZ}"
-        yield f"DTSTART:{slot:%Y%m%dT%H%M%SZ}"
-        yield f"SUMMARY:{_escape(task.name)}"
-        yield f"DESCRIPTION:{_escape(f'{task.target}: {wording.schedule_text(task)}')}"
-        yield from ("TRANSP:TRANSPARENT", "END:VEVENT")
-    yield "END:VCALENDAR"
-
-
-def _escape(text: str) -> str:
-    return r"\n".join(re.sub(r"[\\;,]", r"\\\g<0>", text).splitlines())
-
-
-def _fold(line: str) -> str:
-    start = line.encode()[:MAX_LINE].decode(errors="ignore")  # never within a character
-    return f"{start}\r\n" + ("" if start == line else _fold(f" {line[len(start) :]}"))
+        event = icalendar.Event({"summary": text(task.name), "description": text(descriptions[task])})
+        event.add("uid", f"{task.id}-{slot:%Y%m%dT%H%M%SZ}@punctual")
+        event.add("dtstamp", now)
+        event.add("dtstart", slot)
+        event.add("transp", "TRANSPARENT")
+        feed.add_component(event)
+    return bytes(feed.to_ical())
