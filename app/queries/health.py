@@ -68,7 +68,7 @@ def health(session: Session, task_ids: Collection[UUID]) -> dict[UUID, TaskHealt
 
 
 def _read(session: Session, task_ids: list[UUID]) -> dict[UUID, TaskHealth]:
-    return {row.id: from_row(session, row) for row in db.execute(session, _HEALTH, {"task_ids": task_ids})}
+    return {row.id: from_row(session, row) for row in db.execute(session, _OF_LIST, {"task_ids": task_ids})}
 
 
 def from_row(session: Session, row: Row[*tuple[Any, ...]]) -> TaskHealth:
@@ -90,7 +90,7 @@ _FIELDS = [field.name for field in fields(TaskHealth)]
 # An incident that was never reopened began with the first failure after a success. So the search for that success
 # starts there, and need not read the failed runs. OFFSET and BETWEEN keep the lookups by key. When an outage begins,
 # the statistics promise no open incident and one run per slot, so PostgreSQL would join all failures with each other.
-_HEALTH = text(f"""
+_QUERY = f"""
     SELECT
         tasks.id,
         {STATUS} AS status,
@@ -149,8 +149,9 @@ _HEALTH = text(f"""
         WHERE task_id = tasks.id AND scheduled_for BETWEEN failing.last_slot AND failing.last_slot OFFSET 0
     ) AS last_failure ON true
     LEFT JOIN (
-        SELECT DISTINCT ON (task_id) task_id, id, attempt_started_at FROM runs
-        WHERE state = 'running' AND finished_at IS NULL AND task_id = ANY (:task_ids)
+        SELECT DISTINCT ON (task_id) task_id, id, attempt_started_at
+        FROM (SELECT task_id, id, attempt_started_at FROM runs WHERE state = 'running' {{}}) AS open_runs
+        WHERE task_id = ANY (:task_ids)
         ORDER BY task_id, attempt_started_at
     ) AS running ON running.task_id = tasks.id
     LEFT JOIN LATERAL (
@@ -166,7 +167,11 @@ _HEALTH = text(f"""
         LIMIT 1
     ) AS pause ON pause.action = 'pause'
     WHERE tasks.id = ANY (:task_ids)
-""")  # noqa: S608 - a constant
+"""  # noqa: S608 - a constant
 
-HEALTH_TABLE = _HEALTH.columns(*map(column, ["id", *_FIELDS, "unserved_queue"])).subquery("health")
-"""The health of the tasks in the parameter `task_ids`, to join with."""
+# A list reads all running runs, which the workers' capacity bounds. That saves a lookup for each task in each month.
+_OF_LIST = text(_QUERY.format("OFFSET 0"))
+_OF_ONE = text(_QUERY.format("AND finished_at IS NULL"))
+
+HEALTH_TABLE = _OF_ONE.columns(*map(column, ["id", *_FIELDS, "unserved_queue"])).subquery("health")
+"""The health of the task in the parameter `task_ids`, to join with."""
