@@ -1,6 +1,6 @@
 """Keeps the tests, the drill and the benchmarks away from the servers of other programs, because they empty them.
 
-As a command, it is `deploy.server.stores.embedded_stores` without the servers of the environment.
+As a command, it is `deploy.embedded_stores` without the servers of the environment.
 """
 
 import os

@@ -68,7 +68,7 @@ def test_after_a_restore_each_slot_is_recorded_once_and_none_is_missing(stack, u
     request = {"target": "http.request", "kwargs": {"url": receiver.url, "timeout": 200}}
     long = stack.create(**request, schedule={"type": "now"}, retry={"max_attempts": 2})
     poll(lambda: any(run["state"] == "running" for run in stack.runs(long)), within=20)
-    backup = call("deploy.server.backups.backup", stack.env["DATABASE_URL"], tmp_path)
+    backup = call("deploy.backup", stack.env["DATABASE_URL"], tmp_path)
     receiver.may_answer.set()  # only now, so that the run is open in the backup however long that took
     with redis.Redis.from_url(stack.env["REDIS_URL"]) as client:
         lost_task = make_changes_that_will_be_lost(stack, client, tasks[0], once)
@@ -103,7 +103,7 @@ def continue_with_backup(stack, backup, url):
     """Kill all processes, and start them with the restored database. Return the time of the start."""
     for name, number in list(stack.nodes):
         stack.nodes[name, number].kill(signal.SIGKILL)
-    call("deploy.server.backups.restore", url, backup)
+    call("deploy.restore", url, backup)
     stack.env["DATABASE_URL"] = url
     stack.start_all(beats=1)
     return datetime.now(UTC)

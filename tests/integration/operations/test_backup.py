@@ -367,8 +367,8 @@ def test_the_commands_make_and_restore_a_backup(backup_file, database, empty, fo
         assert result.returncode == code, result.stderr
         return result
 
-    backup_path = call("deploy.server.backups.backup", database, folder, "--keep", 1).stdout.strip()
-    assert "are fired according to" in call("deploy.server.backups.restore", empty, backup_path).stdout
-    refused = call("deploy.server.backups.restore", empty, backup_path, code=1)
+    backup_path = call("deploy.backup", database, folder, "--keep", 1).stdout.strip()
+    assert "are fired according to" in call("deploy.restore", empty, backup_path).stdout
+    refused = call("deploy.restore", empty, backup_path, code=1)
     assert refused.stderr.startswith("punctual: this database is not empty")
     assert ask(empty, "SELECT name FROM tasks") == [("kept",)]

@@ -76,7 +76,7 @@ def running(data):
 
 @contextmanager
 def command(data, *words):
-    """Run `deploy.server.stores.embedded_stores` with a command that first prints `up`."""
+    """Run `deploy.embedded_stores` with a command that first prints `up`."""
     shell = ["sh", "-c", f"echo up; {words[0]}", *words[1:]]
     started = subprocess.Popen(
         [sys.executable, "-m", "deploy.embedded_stores", *(["--data", data] if data else []), "--", *shell],

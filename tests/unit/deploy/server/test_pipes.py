@@ -30,8 +30,6 @@ def test_a_change_is_completed_and_the_exit_code_is_that_of_sigpipe(tmp_path, en
     assert "PUNCTUAL_SHELL" in subprocess.check_output([sys.executable, "-m", *words, "show"], cwd=ROOT, text=True)
 
 
-@pytest.mark.parametrize(
-    "words", ["punctual.cli", "punctual.cli server", "deploy.server.backups.backup", "deploy.server.backups.restore"]
-)
+@pytest.mark.parametrize("words", ["punctual.cli", "punctual.cli server", "deploy.backup", "deploy.restore"])
 def test_the_help_ends_quietly(words):
     assert call_without_reader(*words.split(), "--help")[1] == ""
