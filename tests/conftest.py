@@ -60,11 +60,11 @@ os.environ |= {
 
 
 def pytest_configure(config):
-    # by default, Hypothesis fails a test if the machine is slow
+    # by default, Hypothesis tries other examples in each run, and fails a test if the machine is slow
     hypothesis.settings.register_profile(
-        "any-speed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+        "repeatable", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )
-    hypothesis.settings.load_profile("any-speed")
+    hypothesis.settings.load_profile("repeatable")
     config.addinivalue_line("markers", "real_clock: time passes in this test; by default it stands almost still")
     config.addinivalue_line("markers", "real_timeouts: keeps the database timeouts of production")
     quick_start.apply()

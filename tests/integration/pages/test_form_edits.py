@@ -138,7 +138,7 @@ def test_an_edit_of_one_field_leaves_all_others_unchanged(client, register, edit
         after = paths(client.get(f"/api/v1/tasks/{task['id']}").json)
         assert after == before | {path: after[path] if value is None else repr(value)}
 
-    @settings(max_examples=rounds, derandomize=True, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
+    @settings(max_examples=rounds, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
     @given(st.data())
     def check_each_kind(data):
         for kind in SCHEDULES:

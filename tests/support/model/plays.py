@@ -107,7 +107,6 @@ def choose(count, is_seeded):
         max_examples=(count + 2) * SPACING,
         derandomize=is_seeded,
         database=None,
-        deadline=None,
         phases=[Phase.generate],
         suppress_health_check=list(HealthCheck),
     )

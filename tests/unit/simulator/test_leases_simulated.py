@@ -3,7 +3,7 @@ and connections are slow, lose requests and answers, or deliver them late.
 """
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from beat import leases
@@ -36,7 +36,7 @@ def test_no_bucket_ever_has_two_beats_and_each_has_one_after_the_faults_end(seed
 
 
 @pytest.mark.slow
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=40)
 @given(seed=st.integers(0, 2**32), buckets=st.integers(1, 64), beats=st.integers(1, 20))
 def test_the_same_holds_for_any_number_of_buckets_and_beats(seed, buckets, beats):
     system = make_system(seed, buckets)

@@ -20,7 +20,7 @@ from punctual.cli.importers.from_beat import django_celery_beat
 from punctual.converters.drafts import Conversion
 from punctual.text import text_files
 
-derandomized = settings(derandomize=True, deadline=None, database=None, suppress_health_check=list(HealthCheck))
+unchecked = settings(suppress_health_check=list(HealthCheck))
 TEXTS = st.text(max_size=8) | st.sampled_from(["no", "17:30", "0644", "2030-01-01", "<<", "=", "\x9b\u202e"])
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | TEXTS,
@@ -169,7 +169,7 @@ def test_incomplete_dumps_are_explained():
 
 
 @pytest.mark.slow
-@derandomized
+@unchecked
 @given(
     st.dictionaries(
         st.sampled_from(["name", "args", "crontab", "clocked", "expires", "description"]), VALUES, max_size=2
@@ -181,7 +181,7 @@ def test_any_entry_of_a_dump_is_converted_or_reported(task, schedule):
     assert len([*result.drafts, *result.problems, *result.notes]) == 1
 
 
-@derandomized
+@unchecked
 @given(VALUES)
 def test_any_value_survives_each_format(value):
     task = TASK | {"args": [value]}
@@ -209,7 +209,7 @@ PIECES = [
 
 
 @pytest.mark.slow
-@settings(derandomized, max_examples=400)
+@settings(unchecked, max_examples=400)
 @given(st.lists(st.sampled_from(PIECES), max_size=8).map("".join))
 def test_any_text_gives_tasks_or_a_message_with_its_place(text):
     for read in (

@@ -79,7 +79,7 @@ STARTS = st.datetimes(datetime(2026, 1, 1), datetime(2027, 12, 1)).map(  # noqa:
 
 
 @given(rule=EXPRESSIONS, zone=ZONES, start=STARTS, hours=st.integers(1, 50))
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=80)
 def test_slots_that_are_computed_in_bulk_equal_those_of_the_timetable(rule, zone, start, hours):
     schedule, end = Cron(expression=rule, timezone=zone), start + timedelta(hours=hours)
     expected = Timetable(task_id=SOMEBODY, schedule=schedule).between(start - timedelta(microseconds=1), end - SECOND)
@@ -88,7 +88,7 @@ def test_slots_that_are_computed_in_bulk_equal_those_of_the_timetable(rule, zone
 
 @pytest.mark.slow
 @given(seconds=st.sampled_from([1, 7, 60, 61.5, 300, 3599, 90_000]), ago=st.integers(0, 90_000))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 def test_an_interval_continues_from_its_next_slot(seconds, ago):
     anchored = Interval(every=timedelta(seconds=seconds), anchor=START - timedelta(seconds=ago))
     table = Timetable(task_id=SOMEBODY, schedule=anchored)

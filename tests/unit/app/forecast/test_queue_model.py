@@ -120,21 +120,21 @@ DUE = st.tuples(
 
 
 @given(due=DUE, processes=st.integers(1, 40), more=st.integers(1, 40))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 def test_more_processes_never_increase_the_waits_of_a_burst(due, processes, more):
     """With several bursts they may, because a run can then be in the middle of a backlog instead of at its end."""
     assert max(waits(processes + more, due).longest) <= max(waits(processes, due).longest)
 
 
 @given(due=st.lists(DUE, min_size=1, max_size=12), processes=st.integers(1, 40))
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60)
 def test_no_process_is_idle_while_a_run_waits(due, processes):
     work = sum(runs * seconds for _, runs, seconds in due)
     assert max(waits(processes, *due).longest) <= work / processes + 1
 
 
 @given(due=st.lists(DUE, min_size=1, max_size=12), processes=st.integers(1, 20))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 def test_a_minute_has_late_runs_exactly_if_its_longest_wait_is_too_long(due, processes):
     result = waits(processes, *due)
     for minute in range(MINUTES):

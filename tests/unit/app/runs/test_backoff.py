@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from app.runs import backoff
@@ -18,7 +18,6 @@ def test_each_failure_doubles_the_wait_up_to_the_limit(attempt, seconds):
     assert wait == timedelta(seconds=seconds)
 
 
-@settings(derandomize=True, deadline=None, database=None)
 @given(attempt=st.integers(1, 10_000), draw=st.floats(0, 1, exclude_max=True))
 def test_jitter_multiplies_the_wait_by_the_random_factor(attempt, draw):
     full_wait = backoff.delay(attempt, backoff=FIVE, backoff_max=LIMIT, jitter=False, random_factor=0)

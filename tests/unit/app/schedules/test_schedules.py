@@ -17,7 +17,6 @@ NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)
 TASK = UUID("6f1b1d0e-5f3a-4c6f-9d2a-0c8f0f6f9a11")
 SECOND = timedelta(seconds=1)
 TICK = timedelta(microseconds=1)
-derandomized = settings(derandomize=True, deadline=None, database=None)
 
 VALID = [
     {"type": "now"},
@@ -176,19 +175,19 @@ def check_schedule(fields):
     assert slots == sorted(set(slots))
 
 
-@settings(derandomized, max_examples=200)
+@settings(max_examples=200)
 @given(data=objects)
 def test_any_json_is_parsed_or_rejected_with_the_names_of_fields(data):
     check_schedule(data)
 
 
-@settings(derandomized, max_examples=200)
+@settings(max_examples=200)
 @given(text=cron_like)
 def test_any_cron_expression_is_parsed_or_rejected(text):
     check_schedule({"type": "cron", "expression": text, "timezone": "Europe/Paris"})
 
 
-@settings(derandomized, max_examples=200)
+@settings(max_examples=200)
 @given(text=rule_like)
 def test_any_rule_is_parsed_or_rejected(text):
     check_schedule({"type": "rrule", "rule": text, "starts": "2026-03-01T02:30:00+01:00", "timezone": "Europe/Paris"})
@@ -215,7 +214,7 @@ def test_an_interval_does_not_drift():
     assert slots == [anchor + k * timedelta(milliseconds=1100) for k in range(10_001)]
 
 
-@settings(derandomized, max_examples=200)
+@settings(max_examples=200)
 @given(millis=st.integers(1000, 10**10), micros=st.integers(-(10**15), 10**15))
 def test_the_next_slot_of_an_interval_is_exact(millis, micros):
     every = timedelta(milliseconds=millis)
@@ -262,7 +261,7 @@ def test_all_methods_of_a_timetable_return_the_same_slots(fields, jitter):
         assert timetable.next_after(before + (after - before) / 2) == after
 
 
-@settings(derandomized, max_examples=100)
+@settings(max_examples=100)
 @given(
     fields=st.sampled_from(
         [*RECURRING, {"type": "cron", "expression": "0,1,30 1-3 * * *", "timezone": "Europe/Paris"}]

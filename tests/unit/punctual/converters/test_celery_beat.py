@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 from celery import schedules as celery_schedules
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app import errors
@@ -15,9 +15,6 @@ from punctual.converters import celery_beat
 
 NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)
 ORIGIN = "2000-01-01T00:00:00Z"
-derandomized = settings(
-    derandomize=True, deadline=None, database=None, suppress_health_check=[HealthCheck.too_slow], max_examples=60
-)
 
 
 def slots(schedule, start, days):
@@ -195,7 +192,7 @@ CELERY = (
 )
 
 
-@derandomized
+@settings(max_examples=60)
 @given(fields=st.tuples(*map(st.sampled_from, CELERY)), day=st.integers(0, 700))
 def test_a_converted_crontab_is_due_when_all_its_fields_match(fields, day):
     minute, hour, month_day, month, weekday = fields

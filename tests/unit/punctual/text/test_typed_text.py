@@ -4,10 +4,12 @@ import io
 from types import SimpleNamespace
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from app.arguments import variables
 from punctual.celery.execution import capture
-from punctual.cli import param_types
+from punctual.cli import param_types, times
 from punctual.cli.importers import crontab
 from punctual.execution import results
 from punctual.text import durations
@@ -34,6 +36,13 @@ def test_a_duration_is_read(text, seconds):
 def test_an_unclear_duration_is_refused(text):
     with pytest.raises(ValueError, match="is not a duration"):
         durations.parse(text)
+
+
+@settings(max_examples=300)
+@given(st.integers(1, 10**9))
+def test_each_duration_that_the_command_line_prints_is_read_exactly(seconds):
+    printed = times.duration(seconds)
+    assert durations.parse(printed) == seconds
 
 
 def test_a_crontab_may_have_a_range_over_sunday():

@@ -77,12 +77,7 @@ WEEKDAYS = [
 ]
 
 expressions = st.tuples(*map(st.sampled_from, (MINUTES, HOURS, MONTH_DAYS, MONTHS, WEEKDAYS))).map(" ".join)
-derandomized = settings(
-    derandomize=True,
-    deadline=None,
-    database=None,
-    suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
-)
+filtering = settings(suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much])
 
 
 def windows():
@@ -108,7 +103,7 @@ def test_the_windows_cover_clock_changes_in_thirty_zones():
 
 
 @pytest.mark.slow
-@settings(derandomized, max_examples=200)
+@settings(filtering, max_examples=200)
 @given(expression=expressions, window=st.sampled_from(WINDOWS), data=st.data())
 def test_slots_around_clock_changes_equal_those_of_the_reference(expression, window, data):
     zone, start = window

@@ -17,7 +17,6 @@ from app.schedules.recurrence import rrule as compiled_rules
 
 NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)
 TICK = timedelta(microseconds=1)
-derandomized = settings(derandomize=True, deadline=None, database=None)
 
 
 def rule(text, starts="2026-03-02T09:00:00Z", zone="UTC"):
@@ -82,7 +81,7 @@ def rules(draw):
 
 
 @pytest.mark.slow
-@settings(derandomized, max_examples=150)
+@settings(max_examples=150)
 @given(text=rules(), back=st.integers(0, 1200), seconds=st.integers(0, 86_399), ahead=st.integers(0, 3000))
 def test_slots_equal_those_of_dateutil_even_long_after_the_start(text, back, seconds, ahead):
     freq = text.split(";")[0].removeprefix("FREQ=")
@@ -103,7 +102,7 @@ def test_slots_equal_those_of_dateutil_even_long_after_the_start(text, back, sec
 
 
 @pytest.mark.slow
-@settings(derandomized, max_examples=150)
+@settings(max_examples=150)
 @given(
     freq=st.sampled_from(["DAILY", "WEEKLY;BYDAY=SA,SU,MO", "HOURLY;INTERVAL=2", "MINUTELY;INTERVAL=30"]),
     hours=lists_of([0, 1, 2, 3, 22, 23]),

@@ -19,12 +19,7 @@ WEEKDAYS = {name: number for number, name in enumerate(calendar.day_name)}
 MONTHS = {name: number for number, name in enumerate(calendar.month_name) if name}
 PLACES = {"first": 1, "second": 2, "third": 3, "fourth": 4, "fifth": 5}
 PLACE = r"(?:\d+(?:st|nd|rd|th)(?: to last)?|last|first|second|third|fourth|fifth)"
-derandomized = settings(
-    derandomize=True,
-    deadline=None,
-    database=None,
-    suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
-)
+filtering = settings(suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much])
 
 
 def parse_place(text):
@@ -156,7 +151,7 @@ HOURS = lists_of(["0", "9", "11-14", "23"]) | st.sampled_from(["*", "*/6", "*/5"
 
 
 @pytest.mark.slow
-@settings(derandomized, max_examples=150)
+@settings(filtering, max_examples=150)
 @given(day=DAYS, month=OF_YEAR, weekday=OF_WEEK, time=st.sampled_from(["0 0", "*/5 9-17", "0 */6", "7 *", "* *"]))
 def test_a_cron_expression_is_due_on_the_days_of_its_description(day, month, weekday, time):
     timetable, text = timetable_and_description(type="cron", expression=f"{time} {day} {month} {weekday}")
@@ -166,7 +161,7 @@ def test_a_cron_expression_is_due_on_the_days_of_its_description(day, month, wee
         assert (slot.date() == when) == is_described(when), (text, when)
 
 
-@settings(derandomized, max_examples=100)
+@settings(filtering, max_examples=100)
 @given(minute=MINUTES, hour=HOURS, days=st.sampled_from(["* * *", "13 * 5", "* 3,4 *", "* * 1-5", "1 * *"]))
 def test_a_cron_expression_is_due_at_the_times_of_its_description(minute, hour, days):
     timetable, text = timetable_and_description(type="cron", expression=f"{minute} {hour} {days}")
@@ -240,7 +235,7 @@ PARTS = st.fixed_dictionaries(
 
 
 @pytest.mark.slow
-@settings(derandomized, max_examples=150)
+@settings(filtering, max_examples=150)
 @given(parts=PARTS)
 def test_a_rule_is_due_on_the_days_of_its_description(parts):
     rule = ";".join(f"{name}={value}" for name, value in parts.items())

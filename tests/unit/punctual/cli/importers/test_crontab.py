@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 from cronsim import CronSim
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app import schedules as ours
@@ -14,9 +14,6 @@ from punctual.converters.drafts import MAX_NAME, Names
 
 NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)
 ENV = {"SHELL": "/bin/sh", "PATH": crontab.PATH}
-derandomized = settings(
-    derandomize=True, deadline=None, database=None, suppress_health_check=[HealthCheck.too_slow], max_examples=60
-)
 
 
 def slots(schedule, start, days):
@@ -290,7 +287,7 @@ FIELDS = (
 lines = st.tuples(*map(st.sampled_from, FIELDS)).map(" ".join)
 
 
-@derandomized
+@settings(max_examples=60)
 @given(texts=st.lists(lines, min_size=1, max_size=4), day=st.integers(0, 700))
 def test_a_converted_crontab_is_due_in_the_same_minutes(texts, day):
     start = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(days=day)
@@ -306,7 +303,7 @@ def test_a_converted_crontab_is_due_in_the_same_minutes(texts, day):
         assert slots(draft.fields["schedule"], start, 12) == expected
 
 
-@derandomized
+@settings(max_examples=60)
 @given(text=st.text(alphabet="01259*/,-@%# \t\n\r\\\"'=ABCTZSHELmonreboot\u2028", max_size=200), system=st.booleans())
 def test_each_line_of_any_text_becomes_a_task_a_problem_a_variable_or_a_comment(text, system):
     result = crontab.convert(text, system=system)

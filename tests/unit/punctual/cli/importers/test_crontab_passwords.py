@@ -1,6 +1,10 @@
 """The names and notes of a crontab import leave passwords out."""
 
+import shlex
+
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from punctual.cli.importers import crontab, crontab_names
 
@@ -117,6 +121,13 @@ def test_no_part_of_a_password_stays_in_a_shortened_name(padding):
     first, second = (f"{'x' * padding} https://u:{each * 20}@shop.example/{'y' * 60}" for each in "QZ")
     assert names(f"@daily {first}") == names(f"@daily {second}")
     assert "Q" not in crontab_names.masked(crontab_names.former_name(first, "@daily"))
+
+
+@settings(max_examples=300)
+@given(st.text("xY7 '\"$#&;!-", max_size=8))
+def test_no_character_ends_the_mask_of_a_quoted_password(middle):
+    password = shlex.quote(f"k{middle}ending")
+    assert names(f"@daily mysqldump -p{password} shop") == ["mysqldump -p*** shop (@daily)"]
 
 
 def test_a_line_that_is_no_job_is_reported_without_its_password():
