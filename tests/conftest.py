@@ -26,6 +26,7 @@ from playwright.sync_api import Browser, expect, sync_playwright
 from sqlalchemy import Engine, NullPool, create_engine, event, make_url
 from suite import plan
 from support import database_timeouts, loopback, own_server, quick_start, tables
+from support.receivers import box, receiver, sink_fixture, slow_receiver  # noqa: F401 - fixtures
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
 from app import clock

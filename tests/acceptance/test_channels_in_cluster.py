@@ -4,7 +4,8 @@ import json
 
 import pytest
 from click.testing import CliRunner
-from support import chat_services, jobs, receivers
+from support import chat_services, jobs
+from support.receivers import module_receiver  # noqa: F401 - the fixture `receiver`
 from support.stack import at
 from support.stores import BROKER, poll
 
@@ -20,18 +21,12 @@ def services(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def monitor():
-    with receivers.echo() as server:
-        yield server
-
-
-@pytest.fixture(scope="module")
-def stack(make_stack, services, monitor):
+def stack(make_stack, services, receiver):
     stack = make_stack(BROKER)
     stack.start("web")
     stack.env |= services.settings | {
         "PUNCTUAL_NOTIFY_CHANNELS": "discord,pager,slack",
-        "PUNCTUAL_PING_URL": f"{monitor.url}/{chat_services.TOKEN}",
+        "PUNCTUAL_PING_URL": f"{receiver.url}/{chat_services.TOKEN}",
         "PUNCTUAL_HTTP_NO_PROXY": "127.0.0.1",
         "PUNCTUAL_PUBLIC_URL": "https://punctual.example.com",
     }
@@ -59,7 +54,7 @@ def age_unclaimed_notifications(stack):
         return connection.execute(statement).rowcount
 
 
-def test_a_worker_sends_tests_and_a_beat_reports_that_no_worker_is_left(stack, services, monitor):
+def test_a_worker_sends_tests_and_a_beat_reports_that_no_worker_is_left(stack, services, receiver):
     poll(lambda: "channel slack" in punctual(stack, "contacts")[1], within=60, every=0.5)
     code, output = punctual(stack, "test")
     assert (code, output.count("delivered")) == (0, 3), output
@@ -68,7 +63,7 @@ def test_a_worker_sends_tests_and_a_beat_reports_that_no_worker_is_left(stack, s
     assert "404 (no_service)" in punctual(stack, "list")[1]
     code, output = punctual(stack, "test --channel slack --channel discord")
     assert (code, output.count("delivered")) == (0, 2), output
-    poll(lambda: monitor.seen, within=120, every=0.5)
+    poll(lambda: receiver.seen, within=120, every=0.5)
 
     stack.stop("worker")
     services.accepted.clear()

@@ -2,8 +2,6 @@
 
 import sys
 
-import pytest
-from support import receivers
 from support.stores import ON_ONE_BROKER, poll
 
 pytestmark = ON_ONE_BROKER
@@ -19,13 +17,7 @@ async def last():
 """
 
 
-@pytest.fixture(scope="module")
-def echo():
-    with receivers.echo() as server:
-        yield server
-
-
-def test_followers_fail_at_their_first_attempt_unless_they_ask_for_the_excerpt(stack, echo, tmp_path):
+def test_followers_fail_at_their_first_attempt_unless_they_ask_for_the_excerpt(stack, receiver, tmp_path):
     (tmp_path / "jobs.py").write_text(JOBS)
     stack.start_worker(PUNCTUAL_SHELL="on")
     poll(lambda: "shell.run" in stack.api.get("/targets").text, within=30, every=0.1)
@@ -38,7 +30,7 @@ def test_followers_fail_at_their_first_attempt_unless_they_ask_for_the_excerpt(s
     def readers(placeholder, function):
         return [
             follow("shell.run", argv=["sh", "-c", 'echo "$A" | tail -1'], env={"A": placeholder}),
-            follow("http.request", url=echo.url, method="POST", json=placeholder),
+            follow("http.request", url=receiver.url, method="POST", json=placeholder),
             follow("shell.run", argv=[sys.executable], cwd=str(tmp_path), call={"function": function}),
         ]
 
@@ -53,4 +45,4 @@ def test_followers_fail_at_their_first_attempt_unless_they_ask_for_the_excerpt(s
     command, request, call = (stack.ended(task, within=30)[0]["result"] for task in tolerant)
     assert (command["stdout"], call) == ("10000\n", "10000")
     assert "bytes left out" in request["body"]
-    assert len(echo.seen) == 1
+    assert len(receiver.seen) == 1

@@ -7,7 +7,7 @@ import os
 import httpx
 import pytest
 import redis
-from support import backups, monitors, receivers
+from support import backups, monitors
 from support.collector import Collector
 from support.ports import refusing_url
 from support.stores import BROKER, ROOT, poll
@@ -81,18 +81,6 @@ def collector():
     yield collector
     collector.server.shutdown()
     collector.server.server_close()
-
-
-@pytest.fixture
-def receiver():
-    with receivers.echo() as server:
-        yield server
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as server:
-        yield server
 
 
 @pytest.fixture

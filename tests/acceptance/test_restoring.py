@@ -13,7 +13,6 @@ from math import inf
 import httpx
 import pytest
 import redis
-from support import receivers
 from support.stack import ENDED, at, parse
 from support.stack_runs import all_runs
 from support.stores import BROKER, ROOT, poll
@@ -48,12 +47,6 @@ def url_on_other_server():
         yield url
 
 
-@pytest.fixture
-def receiver():
-    with receivers.slow() as server:
-        yield server
-
-
 def call(module, url, *words):
     env = os.environ | {"PUNCTUAL_DATABASE_URL": url}  # it wins over the settings.env of the clone
     argv = [sys.executable, "-m", module, *map(str, words)]
@@ -62,14 +55,16 @@ def call(module, url, *words):
     return result.stdout.strip()
 
 
-def test_after_a_restore_each_slot_is_recorded_once_and_none_is_missing(stack, url_on_other_server, receiver, tmp_path):
+def test_after_a_restore_each_slot_is_recorded_once_and_none_is_missing(
+    stack, url_on_other_server, slow_receiver, tmp_path
+):
     tasks = [stack.create(**FREQUENT) for _ in range(TASKS)]
     once = stack.create(schedule={"type": "once", "at": at(3600)})
-    request = {"target": "http.request", "kwargs": {"url": receiver.url, "timeout": 200}}
+    request = {"target": "http.request", "kwargs": {"url": slow_receiver.url, "timeout": 200}}
     long = stack.create(**request, schedule={"type": "now"}, retry={"max_attempts": 2})
     poll(lambda: any(run["state"] == "running" for run in stack.runs(long)), within=20)
     backup = call("deploy.backup", stack.env["DATABASE_URL"], tmp_path)
-    receiver.may_answer.set()  # only now, so that the run is open in the backup however long that took
+    slow_receiver.may_answer.set()  # only now, so that the run is open in the backup however long that took
     with redis.Redis.from_url(stack.env["REDIS_URL"]) as client:
         lost_task = make_changes_that_will_be_lost(stack, client, tasks[0], once)
         started = continue_with_backup(stack, backup, url_on_other_server)

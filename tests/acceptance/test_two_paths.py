@@ -10,7 +10,6 @@ from collections import Counter
 
 import pytest
 from amqp import NotFound
-from support import receivers
 from support.raw_messages import channel, is_amqp
 from support.stack import at
 from support.stack_runs import all_ended, states
@@ -28,12 +27,6 @@ from celery import shared_task
 def call(url):
     urlopen(url).close()
 """
-
-
-@pytest.fixture
-def receiver():
-    with receivers.echo() as server:
-        yield server
 
 
 def calls(receiver):

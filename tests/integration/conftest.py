@@ -11,8 +11,8 @@ from sqlalchemy import make_url
 from support import scripted as script_server
 from support.browsing import token
 from support.callers import KEY, Caller, signed_in
-from support.receivers import box  # noqa: F401 - a fixture
 from support.stores import poll
+from support.tabs import page_fixture  # noqa: F401 - a fixture
 from werkzeug.serving import make_server
 
 from app import db, settings

@@ -65,16 +65,6 @@ def serving(tls=None, *, at_once=False):
         controller.stop()
 
 
-def _box():
-    """A mail server without TLS or a login. `serving` starts one with both."""
-    with serving() as mailbox:
-        yield mailbox
-
-
-box = pytest.fixture(_box, name="box")
-module_box = pytest.fixture(_box, name="box", scope="module")  # for a stack that serves a whole file
-
-
 class _Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
@@ -161,3 +151,21 @@ def _served(handler):
         finally:
             server.shutdown()
             thread.join()
+
+
+def _fixture(serve, name, scope="function"):
+    def run():
+        with serve() as server:
+            yield server
+
+    return pytest.fixture(run, name=name, scope=scope)
+
+
+box = _fixture(serving, "box")
+sink_fixture = _fixture(sink, "sink")
+receiver = _fixture(echo, "receiver")
+slow_receiver = _fixture(slow, "slow_receiver")
+
+# A file imports one of these if its stack serves all its tests.
+module_box = _fixture(serving, "box", "module")
+module_receiver = _fixture(echo, "receiver", "module")

@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager
 
+import pytest
 from axe_playwright_python.sync_playwright import Axe
 
 from support.browsing import KEY
@@ -33,6 +34,12 @@ def signed_in_tab(chromium, url, **options):
         page.get_by_role("button", name="Sign in").click()
         # another navigation could abort the sign-in
         page.get_by_role("heading", name="Overview").wait_for(state="attached")
+        yield page
+
+
+@pytest.fixture(name="page")
+def page_fixture(chromium, url):
+    with signed_in_tab(chromium, url) as page:
         yield page
 
 

@@ -11,7 +11,6 @@ import httpx
 import pycurl
 import pytest
 import requests
-from support import receivers
 from support.stores import need
 
 from app.monitoring import causes
@@ -25,12 +24,6 @@ pytestmark = pytest.mark.usefixtures("private_addresses")
 @pytest.fixture
 def private_addresses(configure):
     configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on")
-
-
-@pytest.fixture
-def host():
-    with receivers.sink() as server:
-        yield server
 
 
 @pytest.fixture
@@ -90,10 +83,10 @@ def with_curl(url):
 
 @pytest.mark.parametrize("call", [own_call, with_requests, with_httpx])
 @pytest.mark.parametrize(("status", "is_shared"), [(503, True), (429, True), (404, False)])
-def test_a_status_is_a_cause_if_it_concerns_the_whole_host(host, call, status, is_shared):
-    host.statuses = [status]
-    cause = causes.failure_cause(error_of(call, f"{host.url}/a?b=1"))
-    assert cause == (f"{host.url} answers {status}" if is_shared else None)
+def test_a_status_is_a_cause_if_it_concerns_the_whole_host(sink, call, status, is_shared):
+    sink.statuses = [status]
+    cause = causes.failure_cause(error_of(call, f"{sink.url}/a?b=1"))
+    assert cause == (f"{sink.url} answers {status}" if is_shared else None)
 
 
 @pytest.mark.parametrize("call", [own_call, with_requests, with_pycurl, with_curl])
@@ -107,9 +100,9 @@ def test_a_name_without_an_address_is_a_cause():
     assert causes.failure_cause(error_of(own_call, f"http://{name}/")) == f"{name} cannot be resolved"
 
 
-def test_a_private_address_is_a_cause(host, configure):
+def test_a_private_address_is_a_cause(sink, configure):
     configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="off")
-    assert causes.failure_cause(error_of(own_call, host.url)) == "127.0.0.1 is not a public address"
+    assert causes.failure_cause(error_of(own_call, sink.url)) == "127.0.0.1 is not a public address"
 
 
 def test_a_host_that_hangs_is_a_cause(listener):
@@ -132,13 +125,13 @@ def test_a_host_that_hangs_up_is_a_cause(listener, scheme, problem):
     assert causes.failure_cause(error) == f"{address(listener)} {problem}"
 
 
-def test_an_unreachable_proxy_is_the_cause_without_its_password(host, listener, configure):
+def test_an_unreachable_proxy_is_the_cause_without_its_password(sink, listener, configure):
     configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on", PUNCTUAL_HTTP_PROXY=f"http://user:hunter2@{address(listener)}")
-    assert causes.failure_cause(error_of(own_call, host.url)) == f"{address(listener)} cannot be reached"
+    assert causes.failure_cause(error_of(own_call, sink.url)) == f"{address(listener)} cannot be reached"
 
 
-def test_a_response_that_quotes_another_error_gives_no_cause(host):
-    host.statuses = [404]
-    error = error_of(own_call, host.url)
+def test_a_response_that_quotes_another_error_gives_no_cause(sink):
+    sink.statuses = [404]
+    error = error_of(own_call, sink.url)
     error["message"] += "Failed to connect to db.example:5432"
     assert causes.failure_cause(error) is None

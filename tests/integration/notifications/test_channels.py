@@ -77,14 +77,9 @@ def box(box, use):
 
 
 @pytest.fixture
-def sink(configure):
-    with receivers.sink() as receiver:
-        configure(
-            PUNCTUAL_NOTIFY_WEBHOOK=f"{receiver.url}/T0KEN",
-            PUNCTUAL_NOTIFY_SECRET=SECRET,
-            PUNCTUAL_WEBHOOK_SECRET=OTHER,
-        )
-        yield receiver
+def sink(sink, configure):
+    configure(PUNCTUAL_NOTIFY_WEBHOOK=f"{sink.url}/T0KEN", PUNCTUAL_NOTIFY_SECRET=SECRET, PUNCTUAL_WEBHOOK_SECRET=OTHER)
+    return sink
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 from sqlalchemy import select, text
-from support import executor, receivers
+from support import executor
 from support.stores import poll
 
 from app import db
@@ -20,10 +20,9 @@ from beat.routines.notifier import Notifier
 
 
 @pytest.fixture
-def sink(database, configure):
-    with receivers.sink() as sink:
-        configure(PUNCTUAL_NOTIFY_WEBHOOK=f"{sink.url}/T0KEN")
-        yield sink
+def sink(sink, database, configure):
+    configure(PUNCTUAL_NOTIFY_WEBHOOK=f"{sink.url}/T0KEN")
+    return sink
 
 
 @pytest.fixture

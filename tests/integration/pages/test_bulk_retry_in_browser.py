@@ -2,18 +2,11 @@
 
 from uuid import UUID
 
-import pytest
 from playwright.sync_api import expect
 from support.browsing import record
-from support.tabs import assert_accessible, signed_in_tab
+from support.tabs import assert_accessible
 
 from app import db
-
-
-@pytest.fixture
-def page(chromium, url):
-    with signed_in_tab(chromium, url) as page:
-        yield page
 
 
 def test_selected_runs_and_then_all_failed_runs_are_retried(page, task):

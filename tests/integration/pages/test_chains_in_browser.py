@@ -8,10 +8,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
-from support.browsing import KEY
 from support.chains import TASKS, after, claimed, fail, fire_followers, runs_of, start, succeed
 from support.obstacles import target
-from support.tabs import new_context
+from support.tabs import signed_in_tab
 
 from workers.node import announcements
 from workers.targets import upstream
@@ -22,14 +21,10 @@ SCREENSHOTS = Path(__file__).parents[3] / ".data" / "screenshots"
 
 @pytest.fixture
 def page(chromium, url):
-    context = new_context(chromium, base_url=url, timezone_id=ZONE.key, bypass_csp=True)
-    page = context.new_page()
-    page.goto("/sign-in?back=/tasks/new")
-    page.get_by_label("Your API key").fill(KEY)
-    page.get_by_role("button", name="Sign in").click()
-    expect(page.get_by_label("Time zone")).to_have_value(ZONE.key)
-    yield page
-    context.close()
+    with signed_in_tab(chromium, url, timezone_id=ZONE.key, bypass_csp=True) as page:
+        page.goto("/tasks/new")
+        expect(page.get_by_label("Time zone")).to_have_value(ZONE.key)
+        yield page
 
 
 @pytest.fixture

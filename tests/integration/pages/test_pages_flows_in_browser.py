@@ -6,8 +6,8 @@ from uuid import UUID
 
 import pytest
 from playwright.sync_api import expect
-from support.browsing import KEY, add_beat, add_node, record
-from support.tabs import new_context
+from support.browsing import add_beat, add_node, record
+from support.tabs import signed_in_tab
 
 from app import db
 from app.enums import IncidentKind
@@ -26,15 +26,10 @@ def page(chromium, url):
         for name, signature in (("http.request", REQUEST), ("shell.run", "(argv, env=None, cwd=None)")):
             known = {"queue": "default", "documentation": "", "last_seen_at": db.now(session)}
             session.merge(Target(name=name, signature=signature, **known))
-    context = new_context(chromium, base_url=url, timezone_id="Asia/Tokyo")
-    page = context.new_page()
-    page.goto("/sign-in?back=/tasks/new")
-    page.get_by_label("Your API key").fill(KEY)
-    page.get_by_role("button", name="Sign in").click()
-    expect(page.get_by_label("Time zone")).to_have_value("Asia/Tokyo")
-    page.wait_for_load_state()  # the form appears before its script has loaded
-    yield page
-    context.close()
+    with signed_in_tab(chromium, url, timezone_id="Asia/Tokyo") as page:
+        page.goto("/tasks/new")
+        expect(page.get_by_label("Time zone")).to_have_value("Asia/Tokyo")
+        yield page
 
 
 def fill(page, **fields):

@@ -1,7 +1,7 @@
 """The pages in Chromium with a believable day of data: accessibility, widths, and live updates."""
 
 import re
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from uuid import UUID
 
 import pytest
@@ -11,7 +11,7 @@ from sqlalchemy import select
 from support import sample_day
 from support.browsing import KEY, add_beat, add_node, record
 from support.stores import ROOT, poll
-from support.tabs import new_context
+from support.tabs import signed_in_tab
 
 from app import db
 from app.enums import IncidentKind
@@ -50,22 +50,13 @@ PLACES = """() => [...document.querySelectorAll("td.task, td.calls, td.schedule"
 @pytest.fixture
 def visit(chromium, url):
     """Return a function that opens a signed-in window."""
-    contexts = []
+    with ExitStack() as tabs:
 
-    def call(width=1440, scheme="light"):
-        size = {"width": width, "height": 900}
-        context = new_context(chromium, viewport=size, color_scheme=scheme, timezone_id="Europe/Berlin", base_url=url)
-        contexts.append(context)
-        page = context.new_page()
-        page.goto("/sign-in")
-        page.get_by_label("Your API key").fill(KEY)
-        page.get_by_role("button", name="Sign in").click()
-        expect(page.get_by_role("heading", name="Overview")).to_be_visible()
-        return page
+        def call(width=1440, scheme="light"):
+            options = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
+            return tabs.enter_context(signed_in_tab(chromium, url, timezone_id="Europe/Berlin", **options))
 
-    yield call
-    for context in contexts:
-        context.close()
+        yield call
 
 
 @contextmanager

@@ -9,9 +9,9 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from sqlalchemy import select, update
-from support.browsing import HOSTILE, KEY, add_beat, add_node, form_values_of
+from support.browsing import HOSTILE, add_beat, add_node, form_values_of
 from support.chains import TASKS, after, fail, start
-from support.tabs import new_context
+from support.tabs import signed_in_tab
 
 from app import db
 from app.dispatch import followers
@@ -26,15 +26,9 @@ SCREENSHOTS = Path(__file__).parents[3] / ".data" / "screenshots"
 
 @pytest.fixture
 def page(chromium, url):
-    context = new_context(chromium, base_url=url, bypass_csp=True)
-    page = context.new_page()
-    page.goto("/sign-in?back=/tasks/new%3Ftarget=debug.echo")
-    page.get_by_label("Your API key").fill(KEY)
-    page.get_by_role("button", name="Sign in").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("New task")
-    page.wait_for_load_state()  # the form appears before its script has loaded
-    yield page
-    context.close()
+    with signed_in_tab(chromium, url, bypass_csp=True) as page:
+        page.goto("/tasks/new?target=debug.echo")
+        yield page
 
 
 def check_layout(page, name):

@@ -2,23 +2,16 @@
 
 from uuid import UUID
 
-import pytest
 from playwright.sync_api import expect
 from sqlalchemy import delete, insert
 from support.browsing import add_node
 from support.stores import ROOT
-from support.tabs import assert_accessible, signed_in_tab
+from support.tabs import assert_accessible
 
 from app import clock, db, forecast
 from app.enums import IncidentKind
 from app.models import Duration, Node
 from app.monitoring import causes, incidents
-
-
-@pytest.fixture
-def page(chromium, url):
-    with signed_in_tab(chromium, url) as page:
-        yield page
 
 
 def check_layout(page, name):

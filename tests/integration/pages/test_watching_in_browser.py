@@ -6,18 +6,12 @@ from datetime import timedelta
 import pytest
 from playwright.sync_api import expect
 from support.browsing import fail_all
-from support.tabs import assert_accessible, signed_in_tab
+from support.tabs import assert_accessible
 
 from app import db
 from app.models import Run
 
 MANUAL = {"type": "manual"}
-
-
-@pytest.fixture
-def page(chromium, url):
-    with signed_in_tab(chromium, url) as page:
-        yield page
 
 
 @pytest.fixture

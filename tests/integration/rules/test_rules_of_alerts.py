@@ -18,12 +18,6 @@ DAY = 24 * HOUR
 
 
 @pytest.fixture
-def sink():
-    with receivers.sink() as receiver:
-        yield receiver
-
-
-@pytest.fixture
 def host():
     """The server that all tasks call."""
     with receivers.sink() as server:

@@ -3,16 +3,9 @@
 import json
 
 import pytest
-from support import receivers
 from support import system_problems as states
 
 thorough = pytest.mark.thorough
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as sink:
-        yield sink
 
 
 @pytest.fixture

@@ -22,12 +22,6 @@ thorough = pytest.mark.thorough
 
 
 @pytest.fixture
-def sink():
-    with receivers.sink() as sink:
-        yield sink
-
-
-@pytest.fixture
 def system_settings(box, sink):
     box.refused = {LEFT: UNKNOWN}
     return {

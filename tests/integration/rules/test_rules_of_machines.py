@@ -4,7 +4,6 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import text
-from support import receivers
 from support.system.machines import execute, join
 
 from app import db, machine, settings
@@ -17,10 +16,9 @@ def obstacles(system):
 
 
 @pytest.fixture
-def sink(configure):
-    with receivers.sink() as sink:
-        configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on", PUNCTUAL_NOTIFY_WEBHOOK=sink.url)
-        yield sink
+def sink(sink, configure):
+    configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on", PUNCTUAL_NOTIFY_WEBHOOK=sink.url)
+    return sink
 
 
 def test_an_absent_machine_is_named_and_notified_once_without_having_a_task(system, sink):

@@ -4,7 +4,6 @@ import json
 
 import pytest
 from sqlalchemy import func, text, update
-from support import receivers
 
 from app import db
 from app.enums import IncidentKind
@@ -15,12 +14,6 @@ from app.notifications import delivery_runs, sender
 pytestmark = pytest.mark.thorough
 
 CROWD = [f"customer-{number}" for number in range(80)]
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as sink:
-        yield sink
 
 
 @pytest.fixture

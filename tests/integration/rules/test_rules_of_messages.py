@@ -5,19 +5,12 @@ from collections import Counter
 from datetime import timedelta
 
 import pytest
-from support import receivers
 from support.stack import parse
 
 
 @pytest.fixture
 def system_settings():
     return {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on"}
-
-
-@pytest.fixture
-def receiver():
-    with receivers.echo() as server:
-        yield server
 
 
 def calls(receiver):

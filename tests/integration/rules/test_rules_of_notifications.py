@@ -6,18 +6,11 @@ from datetime import UTC, datetime
 
 import pytest
 from standardwebhooks import Webhook
-from support import receivers
 
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
 TOKEN = "T0KEN-that-nobody-may-read"
 PAGES = "https://punctual.example.com"
 HOURLY = {"type": "interval", "every": 3600}
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as receiver:
-        yield receiver
 
 
 @pytest.fixture

@@ -4,17 +4,11 @@ import base64
 import json
 
 import pytest
-from support import chat_services, receivers
+from support import chat_services
 from support.obstacles import BROKEN, MONTHLY, PAY, PAY_RENAMED, UNFIT, deploy, obstacles_of, payroll
 
 from app.outgoing import route
 from beat.chores.obstacles import ObstacleChores
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as receiver:
-        yield receiver
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ from uuid import UUID
 
 import pytest
 from sqlalchemy import text
-from support import receivers
 from support.browsing import form_values_of
 from support.chains import after
 
@@ -22,12 +21,6 @@ QUERY = "?day={{planned_for:%Y-%m-%d}}&file={{caused_by.result.kwargs.file}}"
 @pytest.fixture
 def system_settings():
     return {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on"}
-
-
-@pytest.fixture(scope="module")
-def receiver():
-    with receivers.echo() as server:
-        yield server
 
 
 class Chain:

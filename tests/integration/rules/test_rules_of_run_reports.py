@@ -5,7 +5,6 @@ import os
 
 import pytest
 from sqlalchemy import text
-from support import receivers
 from support.callers import signed_in
 from support.chains import after
 from support.system import worker
@@ -37,12 +36,6 @@ def write(self, text="", repeats=1, failures=0, call="", pieces=(), warning="", 
     if attempt <= failures:
         raise RuntimeError("broken at https://user:url-password@example.com with token=made-up-token")
     return text or result
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as receiver:
-        yield receiver
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ from itertools import permutations
 
 import pytest
 from sqlalchemy import text
-from support import receivers
 from support import system_problems as states
 from support.migrations import convert_old_rows
 from support.obstacles import BROKEN, PAY, deploy, payroll
@@ -34,12 +33,6 @@ KINDS = {
     "paused_task": "paused",
 }
 GRAVER = {("failed_call", "failed_run"), ("late_run", "slow_run"), ("held_run", "slow_run")}
-
-
-@pytest.fixture
-def sink():
-    with receivers.sink() as sink:
-        yield sink
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """The pages of deliveries, limits, the audit log and the forecast name the tasks of every shard."""
 
 import pytest
-from support import receivers, routes
+from support import routes
 from support.browsing import KEY
 
 
@@ -10,18 +10,12 @@ def system_settings():
     return {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on"}
 
 
-@pytest.fixture
-def receiver():
-    with receivers.sink() as server:
-        yield server
-
-
 @pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
-def test_a_delivery_names_the_task_and_the_host_of_its_webhook(system, app, receiver, shard_count):
-    notify = {"webhook": f"http://127.0.0.1:{receiver.server_port}/secret-path"}
+def test_a_delivery_names_the_task_and_the_host_of_its_webhook(system, app, sink, shard_count):
+    notify = {"webhook": f"http://127.0.0.1:{sink.server_port}/secret-path"}
     task = system.create(name="backup", target="debug.fail", notify=notify, shard=shard_count - 1)
     system.call("POST", "/notifications/test", json={"task_id": task["id"]})
-    system.run_until(lambda: len(receiver.posts) == 2)
+    system.run_until(lambda: len(sink.posts) == 2)
     browser = routes.sign_in(app, KEY)
     page = browser.get("/notifications").text
     assert page.count(">127.0.0.1 by webhook, for backup<") == 2

@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 from sqlalchemy import update
-from support import early_bursts, event_loops, receivers
+from support import early_bursts, event_loops
 from support.early_bursts import MIN_TASKS
 from support.event_loops import WORKER, deliver, ended
 from support.stores import poll
@@ -29,12 +29,6 @@ from workers.event_loop.demand import Demand, Turn
 pytestmark = pytest.mark.real_clock
 
 bursts, loops = early_bursts.bursts, event_loops.loops
-
-
-@pytest.fixture
-def receiver():
-    with receivers.echo() as server:
-        yield server
 
 
 @pytest.fixture
