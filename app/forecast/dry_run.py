@@ -18,10 +18,7 @@ from app.forecast.baseline import Baseline
 from app.forecast.groups import Group
 from app.forecast.outlook import Queue
 from app.forecast.queue_model import Loads
-from app.models import Task
-from app.tasks import lifecycle, locking
-from app.tasks.fields import sent_back
-from app.tasks.warnings import losses, near_misses
+from app.tasks import operations
 
 Fields = Mapping[str, Any]
 
@@ -124,7 +121,7 @@ def create(session: Session, now: datetime, fields: Fields) -> DryRun:
     stored = forecast.stored_baseline(session)
     others = _read_others(session, now, stored)
     with db.rolled_back(session):
-        return _read_task(session, now, stored, others, lifecycle.create(session, now, fields))
+        return _read_task(session, now, stored, others, operations.create(session, now, fields))
 
 
 def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, version: int | None = None) -> DryRun:
@@ -134,13 +131,9 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
     others = _read_others(session, now, stored, task_id)
     before = groups.read(session, others.start, others.minutes, [task_id])
     with db.rolled_back(session):
-        locked = locking.lock(session, task_id, changes=fields)
-        earlier = losses.remember(locked)
-        warnings = sent_back.change_warnings(fields, locked)
-        task = lifecycle.change(session, now, task_id, fields, version=version)
-        result = _read_task(session, now, stored, others, task)
-        result.warnings.extend(losses.warnings(session, earlier, task, now, fields) + warnings)
-        return replace(result, before=before, is_stored=stored is not None and task.created_at <= stored.read_at)
+        saved = operations.change(session, now, task_id, fields, version=version)
+        is_stored = stored is not None and saved.task.created_at <= stored.read_at
+        return replace(_read_task(session, now, stored, others, saved), before=before, is_stored=is_stored)
 
 
 def _read_others(
@@ -150,13 +143,15 @@ def _read_others(
     return forecast.read(session, stored.start if stored else now, wanted=wanted, size=forecast.MAX_LIVE_TASKS)
 
 
-def _read_task(session: Session, now: datetime, stored: Baseline | None, others: ForecastInput, task: Task) -> DryRun:
+def _read_task(
+    session: Session, now: datetime, stored: Baseline | None, others: ForecastInput, saved: operations.Saved
+) -> DryRun:
     session.flush()
+    task = saved.task
     after = groups.read(session, others.start, others.minutes, [task.id])
     alone = replace(others, groups=after)
     if (start := forecast.start_after(now)) != others.start:
         alone = replace(others, start=start, groups=groups.read(session, start, others.minutes, [task.id]))
-    [saved] = near_misses.of_tasks(session, [task])
     if others.left_out and stored is None:
         saved.warnings.append(PARTIAL.format(forecast.MAX_LIVE_TASKS))
     elif others.left_out:

@@ -5,7 +5,7 @@ from typing import Any
 import marshmallow as ma
 
 KEY = "read_only"
-"""The key of loaded fields with the `id`, `state` and `version` of such a request, for `app.tasks.fields.sent_back`."""
+"""The key of loaded fields with the read-only values of such a request, for `app.tasks.fields.sent_back`."""
 
 
 def names(schema: type[ma.Schema]) -> set[str]:

@@ -324,8 +324,8 @@ class TaskSchema(SizedSchema):
         return read_only.drop(data, self, TaskSchema)
 
     @ma.post_load(pass_original=True)
-    def _keep_checked_fields(self, data: Fields, sent: Fields, **_: Any) -> Fields:
-        if kept := {name: sent[name] for name in ("id", "state", "version") if name in sent and name not in data}:
+    def _keep_read_only(self, data: Fields, sent: Fields, **_: Any) -> Fields:
+        if kept := {name: sent[name] for name in sent.keys() - data.keys()}:
             data[read_only.KEY] = kept
         return data
 

@@ -21,8 +21,8 @@ from app.process import deadline
 from app.queries.output import whole_text
 from app.runs import transitions
 from app.shards import sessions
+from app.tasks import operations
 from app.tasks.actions import bulk_cancellations, bulk_retries
-from app.tasks.warnings import near_misses
 from punctual.text import wording
 from web.access import auth
 from web.blueprint import ETAG, Blueprint
@@ -159,16 +159,15 @@ def cancel(query: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
 @blp.arguments(schemas.RunNowSchema, required=False)
 @blp.response(200, task_schemas.StartedRunSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
-def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[near_misses.Started, dict[str, str]]:
+def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[operations.Started, dict[str, str]]:
     """Retry a failed or cancelled run with another attempt under the same ID, or execute a skipped run.
 
     With `args` or `kwargs`, start a new run instead, because the arguments of a run never change. The new run
     inherits `planned_for` and the upstream result. The task keeps its arguments.
     """
     with auth.transaction() as session:
-        run = bulk_retries.retry_one(session, db.now(session), run_id, **fields, tag=query["tag"])
-        started = near_misses.of_run(session, run)
-    return started, tag(run)
+        started = operations.retry(session, db.now(session), run_id, fields, tag=query["tag"])
+    return started, tag(started.run)
 
 
 @blp.view("POST", "/runs/bulk/retry")

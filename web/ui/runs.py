@@ -22,10 +22,10 @@ from app.queries.output import whole_text
 from app.runs import other_arguments, transitions
 from app.schedules import timezones
 from app.schemas.fields import Choice, Text
-from app.tasks import lifecycle, locking
+from app.tasks import locking, operations
 from app.tasks.actions import bulk_cancellations, bulk_retries
 from app.tasks.timing import chains
-from app.tasks.warnings import consequences, near_misses
+from app.tasks.warnings import consequences
 from web.access import auth
 from web.incoming import lists
 from web.schemas import common as web_schemas
@@ -223,11 +223,11 @@ def retry_run(run_id: UUID) -> flask.Response:
     with auth.transaction() as session:
         fields = run_dialog.read(session, queries.run(session, run_id).run.task_id)
         session.expunge_all()  # the retry must read the run after locking it
-        started = bulk_retries.retry_one(session, db.now(session), run_id, **fields).id
-    task_actions.flash_run_warnings(started)
-    if started == run_id:
+        started = operations.retry(session, db.now(session), run_id, fields)
+    task_actions.flash_warnings(started.argument_warnings)  # the run's page shows the effects
+    if started.run.id == run_id:
         return redirect_back("Retry started.", _address(run_id))
-    return redirect("Run started.", _address(started))
+    return redirect("Run started.", _address(started.run.id))
 
 
 @blp.post("/runs/<uuid:run_id>/save-arguments")
@@ -240,8 +240,7 @@ def save_arguments(run_id: UUID) -> flask.Response:
         task = locking.lock(session, run.task_id, version)
         if not other_arguments.differ(run, task):
             raise errors.Conflict("This run has no other arguments than its task. Nothing was changed.")
-        lifecycle.change(session, db.now(session), task.id, queries.own_arguments(run))
-        [saved] = near_misses.of_tasks(session, [task])
+        saved = operations.change(session, db.now(session), task.id, queries.own_arguments(run))
     task_actions.flash_warnings(saved.warnings)
     return redirect(f"{task.name} saved.", flask.url_for("ui.show_task", task_id=task.id))
 

@@ -28,11 +28,8 @@ from app.models import Run
 from app.schemas.fields import Text, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
-from app.tasks import lifecycle, locking
-from app.tasks.actions import extra_runs
-from app.tasks.fields import sent_back
+from app.tasks import lifecycle, operations
 from app.tasks.pauses import pausing
-from app.tasks.warnings import argument_warnings
 from punctual.errors import error_lines
 from workers.apps import shard_calls
 
@@ -178,18 +175,14 @@ def _register(use_case: Callable[..., Any], run: Callable[..., Any]) -> Any:
 @write_call
 def create_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Create a task."""
-    task = lifecycle.create(session, now, schemas.load(schemas.TaskSchema(), fields))
-    return _with_warnings(_dump_task(task), argument_warnings.of_task(session, task))
+    return _dump_saved(operations.create(session, now, schemas.load(schemas.TaskSchema(), fields)))
 
 
 @write_call
 def change_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Change the given fields of a task."""
     task_id = _pop_task_id(session, fields)
-    changes = schemas.load(schemas.TaskChangeSchema(), fields)
-    warnings = sent_back.change_warnings(changes, locking.lock(session, task_id, changes=changes))
-    task = lifecycle.change(session, now, task_id, changes)
-    return _with_warnings(_dump_task(task), [*warnings, *argument_warnings.of_task(session, task)])
+    return _dump_saved(operations.change(session, now, task_id, schemas.load(schemas.TaskChangeSchema(), fields)))
 
 
 @write_call
@@ -205,7 +198,7 @@ def pause_task(session: Session, now: datetime, fields: Fields) -> Fields:
 def resume_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Resume a paused task, from `now` or from the `last` slot that was fired."""
     task_id = _pop_task_id(session, fields)
-    return _dump_task(pausing.resume(session, now, task_id, schemas.load(ResumeFromSchema(), fields)["since"]))
+    return _dump_saved(operations.resume(session, now, task_id, schemas.load(ResumeFromSchema(), fields)["since"]))
 
 
 @write_call
@@ -220,9 +213,8 @@ def delete_task(session: Session, now: datetime, fields: Fields) -> Fields:
 def run_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Run a task now, with its own arguments or with these `args` and `kwargs`."""
     task_id = _pop_task_id(session, fields)
-    arguments = schemas.load(schemas.RunNowSchema(), fields)
-    new_run = extra_runs.run(session, now, task_id, arguments["args"], arguments["kwargs"])
-    return _with_warnings(dict(schemas.RunSchema().dump(new_run)), argument_warnings.of_run(session, new_run))
+    started = operations.run(session, now, task_id, schemas.load(schemas.RunNowSchema(), fields))
+    return _with_warnings(dict(schemas.RunSchema().dump(started.run)), started.warnings)
 
 
 @read_call
@@ -273,6 +265,10 @@ def _pop_task_id(session: Session, fields: Fields, schema: type[ma.Schema] = Cha
 
 def _dump_task(task: Any) -> Fields:
     return dict(schemas.TaskSchema().dump(task))
+
+
+def _dump_saved(saved: operations.Saved) -> Fields:
+    return _with_warnings(_dump_task(saved.task), saved.warnings)
 
 
 def _with_warnings(answer: Fields, warnings: list[str]) -> Fields:

@@ -6,7 +6,6 @@ run for a time that has passed.
 
 from datetime import datetime
 from typing import Any, NamedTuple
-from uuid import UUID
 
 from sqlalchemy import Text, Uuid, case, cast, literal_column, select
 from sqlalchemy.exc import IntegrityError
@@ -27,7 +26,6 @@ from app.tasks.history import versions
 from app.tasks.pauses import stops
 from app.tasks.timing import chains, upcoming
 from app.tasks.timing.one_time import is_one_time
-from app.tasks.warnings import losses, near_misses
 from punctual import schedule_types
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."
@@ -42,26 +40,18 @@ class Deletion(NamedTuple):
     by: str
 
 
-def restore(
-    session: Session, now: datetime, task_id: UUID, version: int | None, *, expected: int | None = None
-) -> near_misses.Saved:
-    """Bring back a task if it is deleted, and then give it the definition of `version`, if one is given.
+def restore(session: Session, now: datetime, task: Task, version: int | None) -> None:
+    """Bring back a locked task if it is deleted, and then give it the definition of `version`, if one is given.
 
-    `expected` is the present version as the client knows it. Raise NotFound, PreconditionFailed, Forbidden, Invalid,
-    or Conflict if the name is taken or there is nothing to restore.
+    Raise Forbidden, Invalid, or Conflict if the name is taken or there is nothing to restore.
     """
-    task = locking.lock(session, task_id, expected, allows_deleted=True)
     earlier = None if version is None else _find(session, task, version)
     if task.state == TaskState.DELETED:
         _undelete(session, now, task)
     elif earlier is None:
         raise errors.Conflict("This task is not deleted. To undo a change, give the version to restore.")
-    before = losses.remember(task)
     if earlier is not None:
         _change_to(session, now, task, earlier)
-    [saved] = near_misses.of_tasks(session, [task])
-    saved.warnings.extend(losses.warnings(session, before, task, now))
-    return saved
 
 
 def reopen(session: Session, now: datetime, task: Task, name: str) -> None:

@@ -16,7 +16,7 @@ from app.access import actors
 from app.messages import NAMES_TASKS, UPSTREAM_WAIT
 from app.models import Task
 from app.obstacles import waits as wait_obstacles
-from app.pipelines import awaited, times
+from app.pipelines import awaited, reading, times
 from app.pipelines.awaited import Scope
 from punctual._time_limits import WAIT_TIMEOUT
 
@@ -156,6 +156,11 @@ def warnings(session: Session, tasks: Sequence[Any]) -> dict[UUID, list[str]]:
     waits = list(find_waits(session, tasks).values())
     if not waits:
         return {}
-    found = _find(session, [key for task in waits for key in awaited.keys_of(task.kwargs)])
+    session.flush()
+    keys = {key for task in waits for key in awaited.keys_of(task.kwargs)}
+    try:
+        found = awaited.find(partial(reading.ask_each, session), keys)
+    except errors.Unavailable:  # a warning must not make a change wait for another shard
+        return {}
     scope = Scope.of_actor(actors.current(session))
     return {task.id: [each.text for each in wait_obstacles.of_call(task.kwargs, found, scope)] for task in waits}

@@ -83,16 +83,8 @@ def check_new(session: Session, fields: Fields) -> None:
         raise errors.Invalid(errors={"state": [NEW_STATE_ERROR]})
 
 
-def warnings(sent: Fields, fields: Fields) -> list[str]:
-    """Name the ignored values of a change, unless it is a whole task. `fields` were loaded from the request `sent`."""
-    ignored = sorted(name for name in sent.keys() - fields.keys() - {"id", "state"} if sent[name] is not None)
-    if not ignored or {"target", "schedule"} <= sent.keys():
-        return []
-    return [f"These fields are read-only, and were ignored: {', '.join(ignored)}."]
-
-
-def change_warnings(fields: Fields, locked: Task) -> list[str]:
-    """Return the warnings about a stale `version` and about moved secrets. Call this before the task is changed."""
+def warnings(fields: Fields, locked: Task) -> list[str]:
+    """Warn of a stale `version`, moved secrets and ignored fields. Call this before the task is changed."""
     found = []
     sent = fields.get(read_only.KEY, {})
     is_same_task = sent.get("id") in (None, str(locked.id))
@@ -101,6 +93,9 @@ def change_warnings(fields: Fields, locked: Task) -> list[str]:
     stored = {"args": locked.args, "kwargs": locked.kwargs}
     if run_masks.moved_secrets(fields, stored, fields.get("target", locked.target)):
         found.append(OTHER_HOST_WARNING)
+    ignored = sorted(name for name in sent.keys() - {"id", "state", "version"} if sent[name] is not None)
+    if ignored and not {"target", "schedule"} <= fields.keys():  # a whole task always has such fields
+        found.append(f"These fields are read-only, and were ignored: {', '.join(ignored)}.")
     return found
 
 

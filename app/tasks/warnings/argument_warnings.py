@@ -27,11 +27,7 @@ def of_run(session: Session, run: Run) -> list[str]:
     return _of_call(target, run.args or (), run.kwargs or {})
 
 
-def of_task(session: Session, task: Task) -> list[str]:
-    return of_known_target(task, shards.find_targets(session, {task.target}).get(task.target))
-
-
-def of_known_target(task: Task, target: Any) -> list[str]:
+def of_task(task: Task, target: Any) -> list[str]:
     """Return the warnings about a task. `target` is the row of its target, or None if no worker has announced it."""
     if rules.is_only_shown(task.sent_by, task.message_headers):
         return []

@@ -11,6 +11,7 @@ from app.arguments import placeholders
 from app.json_values import format_time
 from app.messages import COMMAND
 from app.models import Task
+from app.tasks.fields import sent_back
 from app.tasks.warnings import consequences
 
 Fields = Mapping[str, Any]
@@ -24,22 +25,39 @@ class Before(NamedTuple):
     skips: Mapping[str, str] | None
     notify: Fields
     function: str | None
+    version: int
+    sent: Fields | None
+    """The fields of the change, or None for a complete definition."""
+    request_warnings: list[str]
+    """The warnings that need the unchanged task."""
 
 
-def remember(task: Task) -> Before:
-    function = placeholders.function_of(task.target, task.args, task.kwargs)
-    return Before(task.name, task.schedule, task.skips, task.notify or {}, function)
+def remember(task: Task, sent: Fields, *, is_complete: bool) -> Before:
+    """Read a locked task before a change. A complete definition removes the values that it omits."""
+    return Before(
+        name=task.name,
+        schedule=task.schedule,
+        skips=task.skips,
+        notify=task.notify or {},
+        function=placeholders.function_of(task.target, task.args, task.kwargs),
+        version=task.version,
+        sent=None if is_complete else sent,
+        request_warnings=sent_back.warnings(sent, task),
+    )
 
 
-def warnings(session: Session, before: Before, task: Task, now: datetime, sent: Fields | None = None) -> list[str]:
-    """Return the warnings about a changed task. `sent` are the fields of a change that is no complete definition."""
-    found = _dropped_contacts(before.notify, task.notify or {}) if sent is None else []
+def warnings(session: Session, before: Before, task: Task, now: datetime) -> list[str]:
+    found = []
+    if before.sent is None:  # a partial change removes only the contacts that it names
+        found += _dropped_contacts(before.notify, task.notify or {})
     found += _redirected_output(before.notify, task.notify or {})
     found += _lost_skips(before.skips, task, now)
     found += _dropped_call(before.function, task)
     found += consequences.of_rename(session, before.name, task)
-    if sent and "schedule" in sent:
-        found += _dropped_parts(before.schedule, sent["schedule"], task.schedule)
+    if before.sent and "schedule" in before.sent:
+        found += _dropped_parts(before.schedule, before.sent["schedule"], task.schedule)
+    if task.version != before.version:  # a repeated request overwrites nothing
+        found += before.request_warnings
     return found
 
 

@@ -195,6 +195,27 @@ def test_a_key_has_one_quota_and_an_app_can_call_each_shard(api, stack, brokers)
         assert own.post("/tasks", json=HOURLY).is_success
 
 
+def test_an_app_gets_the_warnings_about_tasks_of_another_shard(api, brokers):
+    with Celery("anybody", broker=brokers["admin"], backend="rpc://", set_as_current=False) as app:
+
+        def warnings(call, task, **fields):
+            sent = app.send_task(f"punctual.{call}", kwargs={"task": task["id"], **fields}, queue="punctual")
+            return " ".join(sent.get(timeout=60).get("warnings", ()))
+
+        upstream = create_in(api, 0, name="awaited")
+        follower = create_in(api, 1, schedule={"type": "after", "task": "awaited"}, notify={"runs": "all"})
+        wait = create_in(api, 1, target="upstream.wait", kwargs={"tasks": ["awaited"]})
+        for task in (upstream, follower, wait):
+            warnings("pause_task", task)
+        assert "awaited is paused" in warnings("resume_task", follower)
+        warnings("resume_task", wait)
+        assert warnings("run_task", upstream) == ""
+        assert wait["name"] in warnings("change_task", upstream, name="no longer awaited")
+        for task in (wait, follower, upstream):
+            warnings("delete_task", task)
+        app.backend.result_consumer.stop()
+
+
 def test_the_owner_sees_no_problem_and_the_backup_user_saves_each_shard(api, servers, tmp_path):
     assert "problem" not in punctual(servers, "shards", "status")
     run(sys.executable, "-m", "punctual.cli", "backup", str(tmp_path), **settings_of(servers, "backup"))

@@ -114,6 +114,8 @@ def test_a_new_task_does_not_get_the_mask_with_which_a_viewer_sees_another(clien
 def test_a_patch_of_only_read_only_fields_gets_a_warning(client, task):
     [warning] = client.patch(f"{TASKS}/{task['id']}", json={"note": "Ask Ann"}).json["warnings"]
     assert warning == "These fields are read-only, and were ignored: note."
+    assert client.patch(f"{TASKS}/{task['id']}?dry_run=1", json={"note": "Ask Ann"}).json["warnings"] == [warning]
+    assert remote_api.change_task.apply(kwargs={"task": task["id"], "note": "Ask Ann"}).get()["warnings"] == [warning]
     assert "warnings" not in client.patch(f"{TASKS}/{task['id']}", json={"priority": 1, "disabled_reason": None}).json
 
 

@@ -62,7 +62,7 @@ def test_a_request_that_cannot_be_sent_is_refused(kwargs, refused):
         (request() | {"schedule": DAILY | {"timezone": "Etc/GMT+2"}}, "is UTC-2"),
     ],
 )
-def test_each_way_of_saving_warns_of_a_near_miss(client, register, task, advice):
+def test_each_way_of_saving_warns_of_a_probable_mistake(client, register, task, advice):
     [warning] = register(**task)["warnings"]
     assert advice in warning
     assert client.put(f"{URL}/by-name/call", json=task).json["warnings"] == [warning]

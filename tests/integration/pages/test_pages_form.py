@@ -363,11 +363,12 @@ def test_the_form_removes_all_contacts_and_options_to_notify_nobody(client, send
     assert {name: value for name, value in notify.items() if value} == {"after_failures": 1, "runs": "none"}
 
 
-def test_the_form_names_a_contact_that_it_removes(send, browser):
+def test_the_form_removes_an_emptied_contact_without_a_warning(client, send, browser):
     address = send("/tasks/new", **FORM | {"notify_webhook": "https://example.com/a"}).headers["Location"]
     shown = form_values_of(browser.get(f"{address}/edit").text)
     send(f"{address}/edit", **shown | {"notify_webhook": "", "save": "yes"})
-    assert "no longer has these contacts: example.com by webhook." in browser.get(address).text
+    assert "no longer has these contacts" not in browser.get(address).text
+    assert client.get(f"/api/v1{address}").json["notify"]["webhook"] is None
 
 
 @pytest.mark.parametrize("kinds", [["failed", "late"], []])

@@ -6,6 +6,7 @@ from uuid import UUID, uuid4
 import pytest
 from celery.exceptions import Ignore
 from support.firing import fire
+from support.obstacles import target
 from support.shards import create_in, key_for, scalar, shard_of
 
 from app import shards
@@ -15,6 +16,8 @@ from app.messages import CALLS_QUEUE
 from punctual.celery.shared import claims
 from workers.apps import app_claims, app_reports, remote_api, shard_calls
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
+from workers.node import announcements
+from workers.targets import upstream
 
 HOURLY = {"target": "debug.echo", "schedule": {"type": "interval", "every": 3600}}
 
@@ -89,6 +92,19 @@ def test_a_call_for_an_unavailable_shard_waits_in_its_queue(client, two, take_fo
     message = take_forwarded()
     assert (message.headers["task"], message.headers["id"]) == ("punctual.pause_task", "m")
     assert (message.payload[1], message.properties["reply_to"]) == ({"task": task["id"]}, "caller")
+
+
+def test_the_warnings_of_a_call_do_not_wait_for_another_shard(client, two):
+    announcements.announce_targets([target("upstream.wait", upstream.wait, only_waits=True)])
+    far = create_in(client, 1)
+    follower = create_in(client, 0, schedule={"type": "after", "task": far["id"]})
+    wait = create_in(client, 0, target="upstream.wait", kwargs={"tasks": [far["id"]]})
+    with two.stopped(1):
+        for task in (follower, wait):
+            ask(remote_api.pause_task, task=task["id"])
+            assert ask(remote_api.resume_task, task=task["id"])["state"] == "active"
+            assert ask(remote_api.change_task, task=task["id"], priority=1)["priority"] == 1
+            assert ask(remote_api.run_task, task=task["id"])["task_id"] == task["id"]
 
 
 def test_one_message_reports_to_both_shards(references):

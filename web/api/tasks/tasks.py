@@ -9,13 +9,10 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import lifecycle, locking
+from app.tasks import lifecycle, operations
 from app.tasks.actions import extra_runs, skips
-from app.tasks.fields import sent_back
-from app.tasks.import_export import definitions
 from app.tasks.pauses import pausing
 from app.tasks.timing import upcoming as task_upcoming
-from app.tasks.warnings import losses, near_misses
 from web.access import auth
 from web.blueprint import ETAG, LOCATION, Blueprint
 from web.incoming import lists
@@ -39,7 +36,7 @@ blp = Blueprint("tasks", "Tasks and their schedules.")
 @blp.response(201, task_schemas.SavedTaskSchema, headers=LOCATION | ETAG)
 @blp.alt_response(200, schema=schema_forecast.DryRunResultSchema)
 @blp.error_responses(409)
-def create(query: Fields, fields: Fields) -> flask.Response | tuple[near_misses.Saved, dict[str, str]]:
+def create(query: Fields, fields: Fields) -> flask.Response | tuple[operations.Saved, dict[str, str]]:
     """Create a task.
 
     With `dry_run`, only show its effect on the forecast.
@@ -47,9 +44,8 @@ def create(query: Fields, fields: Fields) -> flask.Response | tuple[near_misses.
     if query["dry_run"]:
         return _dry_run(partial(dry_run.create, fields=fields))
     with auth.transaction() as session:
-        task = lifecycle.create(session, db.now(session), fields)
-        [saved] = near_misses.of_tasks(session, [task])
-    return saved, {"Location": flask.url_for("tasks.show", task_id=task.id), **tag(task)}
+        saved = operations.create(session, db.now(session), fields)
+    return saved, {"Location": flask.url_for("tasks.show", task_id=saved.task.id), **tag(saved.task)}
 
 
 def _dry_run(change: Callable[..., dry_run.DryRun]) -> flask.Response:
@@ -124,14 +120,14 @@ def show_named(name: str) -> tuple[queries.TaskDetail, dict[str, str]]:
 @blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.alt_response(201, schema=task_schemas.SavedTaskSchema)
 @blp.error_responses(404, 409, 412, 428)
-def put_named(query: Fields, fields: Fields, name: str) -> tuple[near_misses.Saved, int, dict[str, str]]:
+def put_named(query: Fields, fields: Fields, name: str) -> tuple[operations.Saved, int, dict[str, str]]:
     """Create the task with this name or replace its definition.
 
     An equal body changes nothing.
     """
     schemas.load(NAME, {"name": name})
     with auth.transaction() as session:
-        saved, is_new = definitions.save(session, db.now(session), name, fields, version=query["version"])
+        saved, is_new = operations.put(session, db.now(session), name, fields, version=query["version"])
     task = saved.task
     if is_new:
         return saved, 201, {"Location": flask.url_for("tasks.show", task_id=task.id), **tag(task)}
@@ -146,7 +142,7 @@ def put_named(query: Fields, fields: Fields, name: str) -> tuple[near_misses.Sav
 @blp.error_responses(404, 409, 412, 428)
 def change_named(
     query: Fields, options: Fields, fields: Fields, name: str
-) -> flask.Response | tuple[near_misses.Saved, dict[str, str]]:
+) -> flask.Response | tuple[operations.Saved, dict[str, str]]:
     """Change the given fields of the task with this name."""
     with auth.transaction() as session:
         task_id = queries.id_by_name(session, name)
@@ -174,7 +170,7 @@ def delete_named(query: Fields, name: str) -> None:
 @blp.error_responses(404, 409, 412, 428)
 def change(
     query: Fields, options: Fields, fields: Fields, task_id: UUID
-) -> flask.Response | tuple[near_misses.Saved, dict[str, str]]:
+) -> flask.Response | tuple[operations.Saved, dict[str, str]]:
     """Change the given fields of a task.
 
     With `dry_run`, only show the effect on the forecast.
@@ -184,19 +180,12 @@ def change(
 
 def _change(
     query: Fields, options: Fields, fields: Fields, task_id: UUID
-) -> flask.Response | tuple[near_misses.Saved, dict[str, str]]:
+) -> flask.Response | tuple[operations.Saved, dict[str, str]]:
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
-        locked = locking.lock(session, task_id, changes=fields)
-        before = losses.remember(locked)
-        warnings = sent_back.change_warnings(fields, locked)
-        now = db.now(session)
-        task = lifecycle.change(session, now, task_id, fields, version=query["version"])
-        [saved] = near_misses.of_tasks(session, [task])
-        saved.warnings.extend(losses.warnings(session, before, task, now, fields) + warnings)
-    saved.warnings.extend(sent_back.warnings(flask.request.get_json(silent=True) or {}, fields))
-    return saved, tag(task)
+        saved = operations.change(session, db.now(session), task_id, fields, version=query["version"])
+    return saved, tag(saved.task)
 
 
 @blp.view("DELETE", "/tasks/<uuid:task_id>")
@@ -240,18 +229,17 @@ def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, di
 @blp.arguments(schemas.ResumeSchema, required=False)
 @blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
-def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Saved, dict[str, str]]:
+def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[operations.Saved, dict[str, str]]:
     """Resume a paused task.
 
     If its app has disabled it, only the pause ends, and `state` stays `paused`.
     """
     keep_pause = fields.get("keep_pause", False)
     with auth.transaction() as session:
-        task = pausing.resume(
+        saved = operations.resume(
             session, db.now(session), task_id, fields["since"], version=query["version"], keep_pause=keep_pause
         )
-        [saved] = near_misses.of_tasks(session, [task])
-    return saved, tag(task)
+    return saved, tag(saved.task)
 
 
 @blp.view("POST", "/tasks/<uuid:task_id>/skip")
@@ -285,12 +273,11 @@ def unskip(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, d
 @blp.arguments(schemas.RunNowSchema, required=False)
 @blp.response(202, task_schemas.StartedRunSchema, headers=LOCATION)
 @blp.error_responses(404)
-def run(fields: Fields, task_id: UUID) -> tuple[near_misses.Started, dict[str, str]]:
+def run(fields: Fields, task_id: UUID) -> tuple[operations.Started, dict[str, str]]:
     """Run a task now, regardless of its schedule."""
     with auth.transaction() as session:
-        new_run = extra_runs.run(session, db.now(session), task_id, fields["args"], fields["kwargs"])
-        started = near_misses.of_run(session, new_run)
-    return started, {"Location": flask.url_for("runs.show", run_id=new_run.id)}
+        started = operations.run(session, db.now(session), task_id, fields)
+    return started, {"Location": flask.url_for("runs.show", run_id=started.run.id)}
 
 
 @blp.view("POST", "/tasks/<uuid:task_id>/backfill")

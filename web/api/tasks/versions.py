@@ -4,9 +4,8 @@ from typing import Any
 from uuid import UUID
 
 from app import db, queries
-from app.tasks.actions import restoring
+from app.tasks import operations
 from app.tasks.history import versions
-from app.tasks.warnings import near_misses
 from web.access import auth
 from web.api.tasks.tasks import tag
 from web.blueprint import ETAG, Blueprint
@@ -37,11 +36,11 @@ def index(task_id: UUID) -> Fields:
 @blp.arguments(version_schemas.RestoreSchema, required=False)
 @blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
-def restore(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Saved, dict[str, str]]:
+def restore(query: Fields, fields: Fields, task_id: UUID) -> tuple[operations.Saved, dict[str, str]]:
     """Restore a deleted task, or an earlier definition of a task.
 
     The slots that a task missed while it was deleted do not run.
     """
     with auth.transaction() as session:
-        saved = restoring.restore(session, db.now(session), task_id, fields["version"], expected=query["version"])
+        saved = operations.restore(session, db.now(session), task_id, fields["version"], version=query["version"])
     return saved, tag(saved.task)

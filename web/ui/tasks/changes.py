@@ -11,6 +11,7 @@ from app import db, errors, queries, schemas
 from app.access import actors
 from app.enums import Action, TaskState
 from app.models import Task
+from app.tasks import operations
 from app.tasks.actions import restoring
 from app.tasks.history import versions
 from app.tasks.timing import chains
@@ -82,7 +83,7 @@ def restore_task(task_id: UUID) -> flask.Response:
 @once.view
 def _restore_once(task_id: UUID, version: int | None, address: str) -> flask.Response:
     with auth.transaction() as session:
-        saved = restoring.restore(session, db.now(session), task_id, version)
+        saved = operations.restore(session, db.now(session), task_id, version)
     for warning in saved.warnings:
         flask.flash(warning[:300], "lasting")
     return redirect(_message(saved.task, version), address)
@@ -108,7 +109,7 @@ def restore_tasks() -> flask.Response:
 def _restore(session: Session, now: datetime, task_id: UUID) -> bool:
     name = queries.find_task(session, task_id).name
     try:
-        restoring.restore(session, now, task_id, None)
+        operations.restore(session, now, task_id, None)
     except (errors.Invalid, errors.Conflict, errors.Forbidden) as exc:
         raise errors.Conflict(f"{name}: {_reasons(exc)}") from exc
     return True

@@ -16,7 +16,7 @@ from app.tasks import lifecycle, locking
 from app.tasks.actions import extra_runs
 from app.tasks.pauses import pausing
 from app.tasks.timing import chains
-from app.tasks.warnings import argument_warnings, consequences
+from app.tasks.warnings import consequences
 from web.access import auth, routes
 from web.ui import filters, form_values, once, refusals, rendering
 from web.ui.rendering import blp, page, redirect_back, safe_address
@@ -68,12 +68,6 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     pausing.resume_all(session, now, [task], resume_from())
     flash_warnings(inspection.summarize(session, [task]))
     return True
-
-
-def flash_run_warnings(run_id: UUID) -> None:
-    """Show the warnings about the arguments of a run that was just started."""
-    with auth.transaction() as session:
-        flash_warnings(argument_warnings.of_run(session, queries.run(session, run_id).run))
 
 
 def flash_warnings(warnings: Sequence[str]) -> None:

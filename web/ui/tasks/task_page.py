@@ -17,13 +17,11 @@ from app.notifications import contacts, deliveries
 from app.problems import diagnosis
 from app.runs import limits, other_arguments
 from app.schedule_sync import health as source_health
-from app.tasks import locking
+from app.tasks import locking, operations
 from app.tasks.actions import extra_runs, restoring
 from app.tasks.actions import skips as task_skips
 from app.tasks.actions.bulk_retries import Selection
-from app.tasks.pauses import pausing
 from app.tasks.timing import chains, upcoming
-from app.tasks.warnings import near_misses
 from punctual import schedule_types
 from web.access import auth
 from web.ui import charts, filters, form_values, once, refusals, rendering
@@ -145,8 +143,8 @@ def resume_task(task_id: UUID) -> flask.Response:
     """Resume a task. The form decides whether missed slots are skipped or caught up."""
     since = task_actions.resume_from()
     with auth.transaction() as session:
-        task = pausing.resume(session, db.now(session), task_id, since)
-        [saved] = near_misses.of_tasks(session, [task])
+        saved = operations.resume(session, db.now(session), task_id, since)
+    task = saved.task
     task_actions.flash_warnings(saved.warnings)
     if task.disabled_reason:
         return redirect_back(f"{task.name} stays paused until its app enables it. {task.note}", _address(task_id))
@@ -160,9 +158,9 @@ def run_task(task_id: UUID) -> flask.Response:
     with auth.transaction() as session:
         fields = run_dialog.read(session, task_id)
         now, task = db.now(session), locking.lock(session, task_id)
-        run_id = extra_runs.run(session, now, task_id, fields["args"], fields["kwargs"], shown=task).id
-    task_actions.flash_run_warnings(run_id)
-    return redirect("Run started.", flask.url_for("ui.show_run", run_id=run_id))
+        started = operations.run(session, now, task_id, fields, shown=task)
+    task_actions.flash_warnings(started.argument_warnings)  # the run's page shows the effects
+    return redirect("Run started.", flask.url_for("ui.show_run", run_id=started.run.id))
 
 
 @blp.post("/tasks/<uuid:task_id>/delete")

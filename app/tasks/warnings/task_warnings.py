@@ -1,59 +1,46 @@
-"""Collects the warnings about saved or resumed tasks: the findings of `app.obstacles.rules`, and then advice."""
+"""Collects the warnings about saved or resumed tasks: the losses of a change, the obstacles, and then advice."""
 
-from collections.abc import Container, Sequence
-from dataclasses import dataclass
+from collections.abc import Container, Mapping, Sequence
+from datetime import datetime
 from uuid import UUID
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import clock, db, shards
+from app import shards
 from app.enums import NodeKind
-from app.models import Node, Run, Task
+from app.models import Node, Task
 from app.obstacles import inspection
 from app.tasks.checks import waits as wait_checks
-from app.tasks.warnings import advice, argument_warnings, consequences, jittered_dates, schedule_warnings
+from app.tasks.warnings import advice, argument_warnings, jittered_dates, losses, schedule_warnings
 
 NO_READER = "No contact gets the messages of notify.runs. Add one, or set a default address or channel."
 
 
-@dataclass(frozen=True)
-class Saved:
-    """A task that was just saved, with the warnings about it."""
-
-    task: Task
-    warnings: list[str]
-
-
-@dataclass(frozen=True)
-class Started:
-    """A run that was just started, with the warnings about its own arguments and about waits."""
-
-    run: Run
-    warnings: list[str]
-    following: Sequence[str]
-
-
-def of_run(session: Session, run: Run) -> Started:
-    effects = consequences.of_run(session, run, db.now(session))
-    return Started(run, argument_warnings.of_run(session, run) + effects.warnings, effects.following)
-
-
-def of_tasks(session: Session, tasks: Sequence[Task], unchanged: Container[str | None] = ()) -> list[Saved]:
-    """Return each task with its warnings.
+def of_tasks(
+    session: Session,
+    now: datetime,
+    tasks: Sequence[Task],
+    *,
+    before: Mapping[UUID, losses.Before] | None = None,
+    unchanged: Container[str | None] = (),
+) -> dict[UUID, list[str]]:
+    """Return the warnings of each task. `before` has the earlier values of the tasks that are not new.
 
     A task with an `unchanged` name gets only the warnings that time, workers, contacts or other tasks can cause.
     """
     findings = inspection.of_tasks(session, tasks)
     targets = shards.find_targets(session, {task.target for task in tasks})
-    now = clock.now()
     date_warnings = jittered_dates.of_tasks(session, tasks, now)
     wait_warnings = wait_checks.warnings(session, tasks)
     without_readers = _find_without_readers(session, tasks)
-    saved = []
+    warnings = {}
     for task in tasks:
-        found = [finding.text for finding in findings[task.id]]
-        found += argument_warnings.of_known_target(task, targets.get(task.target))
+        found = []
+        if before and task.id in before:
+            found += losses.warnings(session, before[task.id], task, now)
+        found += [finding.text for finding in findings[task.id]]
+        found += argument_warnings.of_task(task, targets.get(task.target))
         found += advice.time_limit_warnings(task, targets.get(task.target))
         is_changed = task.name not in unchanged
         if is_changed:
@@ -67,8 +54,8 @@ def of_tasks(session: Session, tasks: Sequence[Task], unchanged: Container[str |
         found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware, is_changed=is_changed)
-        saved.append(Saved(task, found))
-    return saved
+        warnings[task.id] = found
+    return warnings
 
 
 def _find_without_readers(session: Session, tasks: Sequence[Task]) -> set[UUID]:
