@@ -39,12 +39,16 @@ _WEEKS_OF_MONTH = {"1-7": 1, "8-14": 2, "15-21": 3, "22-28": 4}
 _LAST_DAY = frozenset({-1, CronSim.LAST})
 
 
-def warnings(table: timetable.Timetable, *, now: datetime, uses_planned_for: bool = False) -> list[str]:
+def warnings(
+    table: timetable.Timetable, *, now: datetime, uses_planned_for: bool = False, with_clock_changes: bool = True
+) -> list[str]:
     """Return a sentence for each surprise within the next year."""
     found = list(_long_waits(table, now))
     for part in _parts(table.schedule):
         found += [*_uneven_steps(part), *_short_months(part), *_every_minute(part), *_either_day(part)]
-    found += [*_clock_changes(table, now), *_zone_warnings(getattr(table.schedule, "timezone", "UTC"))]
+    if with_clock_changes:
+        found += _clock_changes(table, now)
+    found += _zone_warnings(getattr(table.schedule, "timezone", "UTC"))
     if not uses_planned_for:
         found += _month_warnings(table, now)
     return list(dict.fromkeys(found))
@@ -161,18 +165,13 @@ def _clock_changes(table: timetable.Timetable, now: datetime) -> Iterator[str]:
     if local_times is None:
         return
     zone = ZoneInfo(getattr(table.schedule, "timezone", "UTC"))
-    for change in _coming_changes(zone, now):
+    for change in timezones.changes(zone, now, now + YEAR):
         gap_start, gap_end = sorted((change.before, change.after))
         times = list(
             itertools.takewhile(functools.partial(operator.gt, gap_end), local_times(gap_start - timezones.SECOND))
         )
         if times and _is_slot(table, timezones.from_local(times[0], zone)):
             yield _clock_change_warning(times, change, zone)
-
-
-@functools.lru_cache(maxsize=64)  # the search takes a millisecond, and an import repeats it for each schedule
-def _coming_changes(zone: ZoneInfo, now: datetime) -> tuple[timezones.Change, ...]:
-    return tuple(timezones.changes(zone, now, now + YEAR))
 
 
 def _is_slot(table: timetable.Timetable, slot: datetime) -> bool:

@@ -1,4 +1,4 @@
-"""The warnings of a schedule's preview, for a task that was saved."""
+"""The warnings of a schedule's preview, for a task that was saved, except those of clock changes."""
 
 import functools
 from contextlib import suppress
@@ -57,4 +57,4 @@ def _of_slots(
         calendar=working_days.decode(days) if days else None,
         limit=planning.MAX_TIME,
     )
-    return schedules.warnings(table, now=now, uses_planned_for=uses_planned_for)
+    return schedules.warnings(table, now=now, uses_planned_for=uses_planned_for, with_clock_changes=False)

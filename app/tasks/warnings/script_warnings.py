@@ -10,11 +10,6 @@ WARNING = (
     " Run the script with bash -o pipefail -c."
 )
 
-QUIET_GREP_WARNING = (
-    "With pipefail, `| grep -q` can count a match as a failure, because grep stops reading, and the command before it"
-    " then fails. Write `| grep PATTERN >/dev/null` instead."
-)
-
 _TEXT = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*+"|(?<!\S)#[^\n]*""", re.DOTALL)
 """Escaped characters, quoted texts and comments."""
 
@@ -23,8 +18,8 @@ _SUBSTITUTION = re.compile(r"(?<!\\)\$\([^()]*\)")
 _ALTERNATIVES = re.compile(r"(?:\bin\s|;;)\s*+\(?[^();\n]{1,200}\)|\(\([^()]*\)\)|\[\[ .{1,200}? \]\]")
 """Patterns of `case`, arithmetic and conditions, in which a bar is no pipe."""
 
-_PIPE = re.compile(r"(?<![|>])\|(?!\|)")
-_QUIET_GREP = re.compile(r"(?<![|>])\|\s*[ef]?grep\s[^|;&\n]{0,200}?(?<!\S)(-[a-zA-Z]*q|--quiet|--silent)")
+_PIPE = re.compile(r"(?<![|>])\|(?!\||\s*[ef]?grep\s+(-\w+\s+)*-(\w*q|-quiet|-silent))")
+"""A pipe, except into `grep -q`: with pipefail, its match could count as a failure."""
 
 
 def warnings(argv: object) -> list[str]:
@@ -37,8 +32,6 @@ def warnings(argv: object) -> list[str]:
                 f"The line {line} has no effect, because the command chooses the shell and its options."
                 " To apply it, save the script as a file, and run that file."
             )
-        if "pipefail" in str(argv) and _QUIET_GREP.search(_code(script)):
-            found.append(QUIET_GREP_WARNING)
     if hide_failures(argv):
         found.append(WARNING)
     return found
@@ -51,8 +44,7 @@ def hide_failures(argv: object) -> bool:
     )
     if not is_shell or re.search("pipe_?fail|pipestatus", str(argv), re.IGNORECASE):
         return False
-    # a test with `grep -q` is better off without pipefail
-    return any(_PIPE.search(_QUIET_GREP.sub("", _code(script))) for script in shell_scripts.scripts(argv))
+    return any(_PIPE.search(_code(script)) for script in shell_scripts.scripts(argv))
 
 
 def _ignores_shebang(argv: object, script: str) -> bool:

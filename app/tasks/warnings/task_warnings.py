@@ -12,7 +12,7 @@ from app.enums import NodeKind
 from app.models import Node, Task
 from app.obstacles import inspection
 from app.tasks.checks import waits as wait_checks
-from app.tasks.warnings import advice, argument_warnings, jittered_dates, losses, schedule_warnings
+from app.tasks.warnings import advice, argument_warnings, losses, schedule_warnings
 
 NO_READER = "No contact gets the messages of notify.runs. Add one, or set a default address or channel."
 
@@ -31,7 +31,6 @@ def of_tasks(
     """
     findings = inspection.of_tasks(session, tasks)
     targets = shards.find_targets(session, {task.target for task in tasks})
-    date_warnings = jittered_dates.of_tasks(session, tasks, now)
     wait_warnings = wait_checks.warnings(session, tasks)
     without_readers = _find_without_readers(session, tasks)
     warnings = {}
@@ -51,7 +50,6 @@ def of_tasks(
         found += wait_warnings.get(task.id, ())
         if task.id in without_readers:
             found.append(NO_READER)
-        found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware, is_changed=is_changed)
         warnings[task.id] = found

@@ -35,7 +35,7 @@ def without(schedule, *names):
         (CRON, ["--on-closed", "skip"], CRON | {"on_closed": "skip"}, None),
         (CRON, ["--cron", "0 8 * * *"], CRON | {"expression": "0 8 * * *"}, None),
         (CRON, ["--also", "none"], without(CRON, "also"), None),
-        (CRON, ["--also", "0 7 * * *"], CRON | {"also": ["0 7 * * *"]}, "--also replaces 0 17 * * FRI."),
+        (CRON, ["--also", "0 7 * * *"], CRON | {"also": ["0 7 * * *"]}, None),
         (CRON, ["--working-day", "-1"], LAST_DAY, "no longer has: on_closed next."),
         (LAST_DAY, ["--working-day", "none"], CRON | {"on_closed": "skip"}, None),
         (LAST_DAY, ["--on-closed", "next"], CRON, "no longer has: working_day -1."),

@@ -45,7 +45,6 @@ def cron(expression, **more):
         (cron("* */6 * * *"), "write 0 */6 * * *."),
         (cron("0 4 1-7 * SUN"), "write 0 4 * * SUN#1."),
         (cron("0 4 13 * 5"), "either one"),
-        (cron("30 2 * * *", timezone="Europe/Paris"), "does not exist"),
         ({"type": "once", "at": "2020-01-01T00:00:00Z"}, "has passed"),
     ],
 )
@@ -55,6 +54,12 @@ def test_a_new_task_gets_the_warnings_of_its_preview(punctual, save, schedule, w
     assert words in save("apply FILE --owner hr --dry-run", schedule=schedule)
     assert words in save("tasks create --file FILE --dry-run", schedule=schedule)
     assert save(schedule=schedule) == previewed
+
+
+def test_only_the_preview_explains_a_clock_change(punctual, save):
+    schedule = cron("30 2 * * *", timezone="Europe/Paris")
+    assert "02:30 does not exist" in punctual("preview", json.dumps(schedule)).stderr
+    assert save(schedule=schedule) == ""
 
 
 @pytest.mark.parametrize(

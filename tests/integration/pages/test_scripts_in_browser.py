@@ -66,14 +66,8 @@ def test_a_script_runs_as_the_form_shows_it(*, page, client, tmp_path, script, s
     assert save(page, client)["version"] == task["version"]
 
 
-@pytest.mark.parametrize(
-    ("script", "warning"),
-    [
-        (SEARCH, "can count a match as a failure"),
-        ("#!/bin/sh\ndf", "will not stop"),
-    ],
-)
-def test_the_preview_and_the_saved_task_warn_of_a_catch(page, client, script, warning):
+def test_the_preview_and_the_saved_task_warn_of_a_catch(page, client):
+    script, warning = "#!/bin/sh\ndf", "will not stop"
     type_script(page, script)
     expect(page.locator("#preview")).to_contain_text(warning)
     assert_accessible(page)

@@ -20,11 +20,6 @@ def request(timeout=300, path="", **kwargs):
     return {"target": "http.request", "kwargs": {"url": URL + path, **kwargs}, "timeout": timeout}
 
 
-def jittered(expression, path=YESTERDAY, jitter=3600):
-    schedule = {"type": "cron", "expression": expression, "timezone": "Asia/Tokyo"}
-    return request(path=path) | {"schedule": schedule, "jitter": jitter}
-
-
 def judge(system, **fields):
     """Save a task, and return its warnings and its obstacles as sentences."""
     task = system.create(**{"schedule": MONTHLY} | fields)
@@ -34,7 +29,6 @@ def judge(system, **fields):
 
 def test_advice_is_a_warning_but_no_obstacle(system):
     deploy(system, COMMAND)
-    system.create(name="nightly", **jittered("30 23 * * *", ""))
     for fields, words in [
         ({"target": "shell.run", "args": [["sh", "-c", "pg_dump | gzip"]]}, "pipefail"),
         ({"kwargs": {"day": [YESTERDAY]}}, "current_run()"),
@@ -44,10 +38,6 @@ def test_advice_is_a_warning_but_no_obstacle(system):
         (request(60), "fails after 30 s"),
         (request(600) | {"kwargs": {"url": URL, "timeout": 60}}, "fails after 60 s"),
         (request() | {"kwargs": {"url": URL, "timeout": 600}}, "after 300 s"),
-        (jittered("30 23 * * *"), "{{planned_for-1d:%Y-%m-%d}}"),
-        (jittered("30 23 * * *", "{{url:scheduled_for:%Y-%m}}"), "midnight"),
-        (jittered("30 1 * * *", "{{scheduled_for-2h:%d}}"), "midnight"),
-        (request(path=YESTERDAY) | {"schedule": {"type": "after", "task": "nightly"}}, "midnight"),
         (request(path="{{caused_by.run}}") | {"schedule": {"type": "manual"}}, "caused_by"),
     ]:
         [warning], obstacles = judge(system, **fields)
@@ -66,11 +56,6 @@ def test_similar_correct_tasks_get_no_warning(system):
         request(10),
         request(660) | {"kwargs": {"url": URL, "timeout": 600}},
         request(path="{{literal:caused_by.run}}"),
-        jittered("0 23 * * *"),
-        jittered("*/5 * * * *"),
-        jittered("30 23 15 * *", "{{scheduled_for:%Y-%m}}"),
-        jittered("30 23 * * *", "{{planned_for-1d:%Y-%m-%d}}"),
-        jittered("30 23 * * *", "{{scheduled_for:%Y%m%d-%H%M}}"),
     ]:
         assert judge(system, **fields) == ([], []), fields
 
@@ -126,11 +111,11 @@ def test_the_overview_lists_failures_first_and_each_problem_once(system, browser
 
 @pytest.mark.thorough
 def test_a_bulk_of_downstream_tasks_reads_their_chains_once(system, statements):
-    system.create(name="nightly", **jittered("30 23 * * *", ""))
-    item = request(path=YESTERDAY) | {"schedule": {"type": "after", "task": "nightly"}}
+    system.post(f"/tasks/{system.create(name='nightly', schedule=MONTHLY)['id']}/pause")
+    item = request() | {"schedule": {"type": "after", "task": "nightly"}}
     with statements() as seen:
         saved = system.post("/tasks/bulk", items=[item] * 50)["items"]
-    assert all("midnight" in each["warnings"][0] for each in saved)
+    assert all("nightly is paused" in each["warnings"][0] for each in saved)
     assert len(seen) < 50
 
 

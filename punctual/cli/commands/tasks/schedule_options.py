@@ -190,12 +190,6 @@ def _is_slot(interval: Json, time_: str) -> bool:
     return False
 
 
-def replaced_expressions(options: Json, present: Json) -> list[str]:
-    """Return the further expressions that --also replaces, although a user may expect it to add to them."""
-    given = parts(options).get("also")
-    return [expression for expression in present.get("also", ()) if given and expression not in given]
-
-
 def parts(options: Json) -> Json:
     """Return the fields of a schedule that have their own options."""
     given = {name: options[name] for name in PARTS if options.get(name) or options.get(name) is False}

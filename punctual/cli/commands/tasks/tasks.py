@@ -13,7 +13,6 @@ from punctual.cli.commands import forecast, run_actions, runs
 from punctual.cli.commands.tasks import (
     command_options,
     filters,
-    schedule_options,
     slots,
     task_options,
     versions,
@@ -192,8 +191,6 @@ def change(console: Console, /, task: str, if_version: int | None, *, dry_run: b
         task = present["id"]
         if task_options.copies_present(options, fields, present):  # somebody may change these values meanwhile
             if_version = if_version or present["version"]
-        if replaced := schedule_options.replaced_expressions(options, present["schedule"]):
-            console.say(f"warning: --also replaces {'; '.join(replaced)}. To keep an expression, give it again.")
     if dry_run:
         path = f"/tasks/{console.api.task_id(task)}"
         forecast.effect(console, console.api.patch(path, fields, version=if_version, query={"dry_run": 1}))
