@@ -5,7 +5,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.messages import RunReference
 
 COMMAND = "stop_attempts"
@@ -17,9 +17,9 @@ log = logging.getLogger(__name__)
 def notify(by_worker: Mapping[str, Sequence[RunReference]]) -> None:
     """Send each worker its lost attempts. Never raise: its next renewal has the same effect."""
     try:
-        with celery_app.open_connection() as connection, celery_app.channel_of(connection) as channel:
+        with connections.open_connection() as connection, connections.channel_of(connection) as channel:
             for worker, references in by_worker.items():
-                celery_app.mark_wait("notifying a worker", 2)
+                connections.mark_wait("notifying a worker", 2)
                 _send(channel, worker, [reference.encode() for reference in references])
     except Exception as exc:  # noqa: BLE001 - each transport raises other errors
         log.warning("cannot notify workers of their lost attempts: %r", exc)

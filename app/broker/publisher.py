@@ -16,7 +16,7 @@ from kombu.exceptions import EncodeError, OperationalError
 from kombu.transport.redis import PRIORITY_STEPS
 
 from app import clock, messages, settings
-from app.broker import alarms, celery_app, envelopes, queue_names
+from app.broker import alarms, celery_app, connections, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
 from app.process import failpoints, liveness
 from app.telemetry import metrics, outages
@@ -91,7 +91,7 @@ class Publisher:
         started_at = time.monotonic()
         try:
             self._open()
-            celery_app.mark_wait("asking the broker")
+            connections.mark_wait("asking the broker")
             if self.is_amqp:
                 self.channel.confirm_select()  # changes nothing, but the broker must answer it
         except Exception as exc:  # noqa: BLE001 - each transport raises other errors
@@ -128,7 +128,7 @@ class Publisher:
             self._open()
             is_declared = {name: self._declare(name) for name in {message.route for message in batch}}
             for message in batch:
-                celery_app.mark_wait("publishing")
+                connections.mark_wait("publishing")
                 if is_declared[message.route] and self._send(message, envelopes_):
                     sent.append(message)
             failpoints.check("published")
@@ -152,7 +152,7 @@ class Publisher:
         self.declared.clear()
         self.unconfirmed.clear()
         if connection is not None:
-            celery_app.close(connection)
+            connections.close(connection)
 
     def _is_paused(self) -> bool:
         return alarms.alarm.is_on or clock.monotonic() < self.paused_until
@@ -173,19 +173,19 @@ class Publisher:
             return
         self.close()
         connection = celery_app.celery_app.connection_for_write(
-            connect_timeout=celery_app.CONNECT_TIMEOUT, transport_options=celery_app.SHORT_TIMEOUTS
+            connect_timeout=connections.CONNECT_TIMEOUT, transport_options=connections.SHORT_TIMEOUTS
         )
-        self.host = celery_app.connect(connection)
+        self.host = connections.connect(connection)
         self.connection = connection
         self.channel = self._open_channel()
 
     def _open_channel(self) -> Any:
         assert self.connection is not None
-        celery_app.mark_wait("opening a channel")
+        connections.mark_wait("opening a channel")
         channel = self.connection.channel()
         self.delivery_tag = 0
         if self.is_amqp:
-            celery_app.mark_wait("asking for confirms")
+            connections.mark_wait("asking for confirms")
             channel.confirm_select()
             channel.events["basic_ack"].add(self._on_ack)
             channel.events["basic_nack"].add(self._on_nack)
@@ -198,7 +198,7 @@ class Publisher:
             return True
         assert self.connection is not None
         try:
-            with celery_app.channel_of(self.connection) as channel:
+            with connections.channel_of(self.connection) as channel:
                 celery_app.queue(name)(channel).declare()
         except self.connection.channel_errors as exc:
             reason = f"{exc}. {queue_names.COLLISION_ADVICE}"
@@ -231,13 +231,13 @@ class Publisher:
             exchange="",
             routing_key=envelopes_.routing_key(outgoing),
             mandatory=True,
-            timeout=celery_app.SHORT_TIMEOUTS["write_timeout"],
+            timeout=connections.SHORT_TIMEOUTS["write_timeout"],
         )
         return True
 
     def _confirm(self) -> None:
         """Wait until the broker has confirmed or refused each message. Raise after CONFIRM_TIMEOUT."""
-        celery_app.mark_wait("waiting for confirms")
+        connections.mark_wait("waiting for confirms")
         deadline = time.monotonic() + CONFIRM_TIMEOUT
         while self.unconfirmed:
             remaining = deadline - time.monotonic()

@@ -19,7 +19,7 @@ from app.db import run_conditions
 from app.enums import WAITING, Reason, RunState, TaskState, Wait
 from app.messages import EMAIL, REPORT_PRIORITY, Message
 from app.models import Limit, Run, Task
-from app.runs import limits, run_messages
+from app.runs import admission, limits, run_messages
 from app.runs.apps import resends
 from app.telemetry import metrics
 
@@ -81,7 +81,7 @@ def reserve_pending(session: Session) -> list[Message]:
     """Reserve pending runs that were fired or last sent more than SEND_TIMEOUT ago. Return their messages."""
     locked = resends.hold_back(session, session.execute(_LOCK_PENDING).all())
     messages = resends.as_copies(reserve_locked(session, locked))
-    limits.count_resent(session, {run.limit for run in locked if run.limit})
+    admission.count_resent(session, {run.limit for run in locked if run.limit})
     return messages
 
 
@@ -140,7 +140,7 @@ def reserve_limited(
 
     Send the messages with `publishing.send_queued`. That saves a write for each run of a burst.
     """
-    runs, waiting = limits.choose_runs(session, names, excluded_queues)
+    runs, waiting = admission.choose_runs(session, names, excluded_queues)
     state = case((Run.queue.in_(settings.load().external_queues), RunState.PENDING), else_=RunState.QUEUED)
     return reserve_locked(session, runs, state=state, waits_for=None, limited_for=_LIMITED_FOR), waiting
 

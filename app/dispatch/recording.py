@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from app.dispatch import planning, positions
 from app.enums import Overlap, Reason, Trigger
 from app.monitoring import incidents
-from app.runs import absent_workers, kept_slots, transitions
+from app.runs import absent_workers, cancelling, kept_slots, transitions
 from app.runs.apps import unread_reports
 from app.schedules import policies
 from app.schedules.policies import SlotDecision
@@ -48,7 +48,7 @@ def plan_runs(session: Session, now: datetime, plans: Sequence[planning.Plan]) -
             open_by_policy[plan.task.overlap].add(plan.task.id)
     held_tasks = transitions.held_tasks(session, open_by_policy[Overlap.QUEUE])
     if to_cancel := open_by_policy[Overlap.CANCEL]:
-        open_tasks = open_tasks - to_cancel | transitions.supersede(session, now, to_cancel)
+        open_tasks = open_tasks - to_cancel | cancelling.supersede(session, now, to_cancel)
     skipping = open_by_policy[Overlap.SKIP]
     if absent_workers.skip_older(session, now, [plan.task for plan in overlapping if plan.task.id in skipping]):
         open_tasks = open_tasks - skipping | transitions.open_tasks(session, skipping)

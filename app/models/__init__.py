@@ -29,6 +29,11 @@ from app.models.obstacles import StoredOffer as StoredOffer
 from app.models.obstacles import Survey as Survey
 from app.models.obstacles import TaskObstacle as TaskObstacle
 from app.models.obstacles import UncheckedTask as UncheckedTask
+from app.models.runs import IS_REPEAT as IS_REPEAT
+from app.models.runs import Attempt as Attempt
+from app.models.runs import Heartbeat as Heartbeat
+from app.models.runs import Output as Output
+from app.models.runs import Run as Run
 from app.models.search import TaskTerms as TaskTerms
 from app.models.shards import FollowedTask as FollowedTask
 from app.models.shards import OutgoingOutcome as OutgoingOutcome
@@ -39,12 +44,7 @@ from app.models.sources import SourceEntry as SourceEntry
 from app.models.sources import SourceGate as SourceGate
 from app.models.task_like import TaskLike as TaskLike
 from app.models.task_like import timezone_of as timezone_of
-from app.models.tasks import IS_REPEAT as IS_REPEAT
-from app.models.tasks import Attempt as Attempt
-from app.models.tasks import Heartbeat as Heartbeat
 from app.models.tasks import Limit as Limit
-from app.models.tasks import Output as Output
-from app.models.tasks import Run as Run
 from app.models.tasks import Target as Target
 from app.models.tasks import Task as Task
 from app.models.versions import TaskVersion as TaskVersion

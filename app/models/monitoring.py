@@ -118,7 +118,7 @@ class Rollup(Base):
     histogram: Mapped[JSON] = mapped_column(server_default="{}")
     """Number of runs by lateness, in the buckets of `app.monitoring.statistics.rollups`. Histograms can be added up."""
     searched_at: Mapped[datetime | None]
-    """The `computed_at` of the rollup for which `app.monitoring.incidents` last searched this minute for late runs."""
+    """The `computed_at` of the rollup for which `app.monitoring.late_runs` last searched this minute for late runs."""
 
     __table_args__ = (Index("ix_rollups_open", "start", postgresql_where=text("open")),)
 

@@ -8,7 +8,7 @@ from functools import partial
 from sqlalchemy.orm import Session
 
 from app import db, errors, settings, shards
-from app.broker import celery_app
+from app.broker import connections
 from app.db import rights, schema
 from app.redis import clients
 from app.shards import availability
@@ -37,7 +37,7 @@ class Readiness:
         self.pings: list[tuple[str, Callable[[], object]]] = []
         for shard in range(shards.count()):
             self.pings.append(("database", partial(availability.attempt, shard, db.ping)))
-        self.pings += [("redis", clients.ping), ("broker", celery_app.ping)]
+        self.pings += [("redis", clients.ping), ("broker", connections.ping)]
         # Shared memory, because one of gunicorn's processes may get its first probe during an outage.
         self.has_logged_in = mmap.mmap(-1, len(self.pings))
         self.waiting = outages.Outage(log)

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, messages, settings, shards
 from app.access import actors
-from app.broker import celery_app
+from app.broker import connections
 from app.db import connection_limits, run_conditions
 from app.enums import IncidentSubject, NodeKind, RunState
 from app.models import Node, Run
@@ -129,7 +129,7 @@ def with_broker(found: list[Problem], depths: Mapping[str, int | None]) -> list[
     if has_answered or kinds.BROKER_UNAVAILABLE in found:
         return found
     try:
-        celery_app.ping()  # a queue that does not exist has no depth either
+        connections.ping()  # a queue that does not exist has no depth either
     except errors.Unavailable:
         return [kinds.BROKER_UNAVAILABLE, *found]
     return found

@@ -1,7 +1,7 @@
 """Begins the pause of a limit again after a slow claim.
 
-A claim counts its late starts itself, see `limits.COUNT_LATE_STARTS`. But its runs start only after its commit and its
-answer, which can take as long as the pause.
+A claim counts its late starts itself, see `admission.COUNT_LATE_STARTS`. But its runs start only after its commit and
+its answer, which can take as long as the pause.
 """
 
 from collections.abc import Iterable
@@ -11,16 +11,16 @@ from datetime import datetime
 from sqlalchemy import text
 
 from app import db, errors
-from app.runs import limits
+from app.runs import admission
 
 
 def count_starts(names: Iterable[str | None], claimed_at: datetime, seconds: float) -> None:
     """Delay the next starts of these limits, in a separate transaction, if a claim of so many seconds is slow."""
-    if seconds <= limits.BURST.total_seconds():
+    if seconds <= admission.BURST.total_seconds():
         return
     if limited := set(filter(None, names)):
         with suppress(errors.Unavailable):  # the claim holds, so its runs must start
-            _COUNT_STARTS({"names": list(limited), "since": claimed_at - limits.START_DELAY})
+            _COUNT_STARTS({"names": list(limited), "since": claimed_at - admission.START_DELAY})
 
 
 # The claims of other processes may have been just as slow, so their runs count too. This waits for a locked limit,
@@ -31,12 +31,12 @@ _COUNT_STARTS = db.DriverStatement(
             SELECT name, starting.runs
             FROM limits
             CROSS JOIN LATERAL (
-                SELECT count(*) AS runs, min({limits.ADMITTED_AT}) AS sent_at FROM runs
+                SELECT count(*) AS runs, min({admission.ADMITTED_AT}) AS sent_at FROM runs
                 WHERE "limit" = limits.name AND waits_for IS NULL AND finished_at IS NULL AND state <> 'retrying'
                     AND (attempt_started_at IS NULL OR attempt_started_at >= :since)
             ) AS starting
             WHERE name = ANY(CAST(:names AS text[])) AND per_second IS NOT NULL
-                AND sent_at < statement_timestamp() - {db.interval(limits.START_DELAY)}
+                AND sent_at < statement_timestamp() - {db.interval(admission.START_DELAY)}
             ORDER BY name COLLATE "C"
             FOR UPDATE OF limits
         )

@@ -21,7 +21,7 @@ from app.dispatch import firing, from_end, outbox, positions, wakeup
 from app.enums import IN_USE, OPEN, WAITING, Action, Reason, TaskState
 from app.messages import resource_of
 from app.models import Run, Task
-from app.runs import expiry, transitions
+from app.runs import cancelling, expiry
 from app.runs.apps import resends
 from app.tasks import locking
 from app.tasks.calendars import calendars, retiming
@@ -238,7 +238,7 @@ def delete_all(session: Session, now: datetime, locked: Sequence[Task]) -> None:
             task.resumes_at = None
             positions.move_to(task, None)
             locking.mark_changed(session, task, now)
-    transitions.cancel_waiting(session, now, [task.id for task in locked], Reason.TASK_DELETED)
+    cancelling.cancel_waiting(session, now, [task.id for task in locked], Reason.TASK_DELETED)
     api_keys.subtract_tasks(session, in_use)
 
 

@@ -8,7 +8,7 @@ from app.broker import publisher
 from app.dispatch import firing, followers, outbox, publishing
 from app.enums import CLAIMABLE, NodeKind
 from app.monitoring import clocks, nodes
-from app.runs import attempts, expiry, limits
+from app.runs import admission, attempts, expiry
 from app.runs.attempts import external
 from app.tasks.actions import timed_pauses
 from app.tasks.pauses import restored_runs
@@ -89,7 +89,7 @@ class Repairs(RunChores):
 
     def admit_limited(self) -> TurnResult:
         with db.statement() as session:
-            self.check_limits(limits.find_waiting(session))
+            self.check_limits(admission.find_waiting(session))
         return TurnResult()
 
     def requeue_stranded(self) -> TurnResult:
@@ -101,7 +101,7 @@ class Repairs(RunChores):
             actual_time = db.now(session)
             if not all(nodes.is_present(each, actual_time) for each in nodes.present(session, NodeKind.WORKER, now)):
                 return TurnResult()  # after an outage, workers seem to be gone
-            return TurnResult(attempts.requeue(session, limits.find_stranded(session), states=CLAIMABLE))
+            return TurnResult(attempts.requeue(session, admission.find_stranded(session), states=CLAIMABLE))
 
     def end_unanswered(self) -> TurnResult:
         """End attempts that another app never answered. After an outage of PostgreSQL or the broker, first leave time

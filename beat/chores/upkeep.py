@@ -12,7 +12,7 @@ from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing, publishing
 from app.enums import NodeKind
-from app.monitoring import clocks, database_outages, incidents, nodes, recovery, slow_runs, vanished
+from app.monitoring import clocks, database_outages, late_runs, nodes, recovery, slow_runs, vanished
 from app.monitoring.statistics import durations, rollups
 from app.notifications import reminders, run_reports, sender
 from app.problems import incidents as problem_incidents
@@ -215,7 +215,7 @@ def keep_canaries() -> TurnResult:
 def find_late() -> TurnResult:
     """Open incidents for tasks whose runs are late."""
     with db.transaction() as session:
-        return TurnResult(*incidents.find_late(session, db.now(session)))
+        return TurnResult(*late_runs.find_late(session, db.now(session)))
 
 
 def find_slow() -> TurnResult:

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from app import clock, db, settings
 from app.broker.publisher import Publisher
 from app.dispatch import outbox, publishing
-from app.runs import limits
+from app.runs import admission
 from app.telemetry import outages
 
 INTERVAL = 0.04
@@ -69,14 +69,14 @@ class Admitter(threading.Thread):
             ready = names if self.expects_room.issuperset(names) else self._find_ready(names)
             self.expects_room = set()
             # The others keep their place before the limits of this batch, which `_admit` appends.
-            self.next_checks.update(dict.fromkeys(ready[limits.BATCH :], now))
+            self.next_checks.update(dict.fromkeys(ready[admission.BATCH :], now))
             if ready:
-                self._admit(ready[: limits.BATCH])
+                self._admit(ready[: admission.BATCH])
 
     def _find_ready(self, names: Collection[str]) -> list[str]:
         """Return the limits that have room, and plan the next checks of the others."""
         with db.statement() as session:
-            delays = limits.read_delays(session, names)
+            delays = admission.read_delays(session, names)
         now = clock.monotonic()
         self.next_checks.update({name: now + delay for name, delay in delays.items() if delay})
         return [name for name in names if delays.get(name) == 0]
@@ -88,12 +88,12 @@ class Admitter(threading.Thread):
         excluded_queues = () if has_broker else settings.load().external_queues
         now = clock.monotonic()
         with db.transaction() as session:
-            if not limits.try_lock(session):  # another beat is admitting runs
+            if not admission.try_lock(session):  # another beat is admitting runs
                 self.next_checks.update(dict.fromkeys(names, now))
                 self.expects_room = set(names)
                 return
             messages, waiting = outbox.reserve_limited(session, names, excluded_queues)
         self.next_checks.update({name: now + delay for name, delay in waiting.items()})
-        if len(messages) >= limits.BATCH:
+        if len(messages) >= admission.BATCH:
             self.expects_room = set(names)
         publishing.send_queued(self.publisher.publish, messages)

@@ -17,7 +17,7 @@ from uuid import uuid4
 import psutil
 from celery import Celery
 
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from bench import environment, scale
 from bench.figures import PUNCTUAL, STOCK, Figure
 
@@ -51,7 +51,7 @@ def punctual() -> list[Figure]:
             _kill("workers.main:celery_app")  # while it stores these calls
         with environment.running(WORKER, env):
             _wait(lambda: _runs("queued") == DUE, "the due calls were not sent")
-            with celery_app.open_connection() as connection:
+            with connections.open_connection() as connection:
                 connection.default_channel.queue_purge(environment.STOCK_QUEUE)
             with environment.running(APP, env):
                 _wait(lambda: _runs("succeeded") == DUE, "the due calls did not run")
@@ -82,7 +82,7 @@ def _environment(**settings: str) -> Iterator[dict[str, str]]:
 
 def _has_read_queue(env: dict[str, str]) -> bool:
     """Send an immediate call behind the others, and return whether such a call has run."""
-    with celery_app.open_connection() as connection:
+    with connections.open_connection() as connection:
         call = celery_app.celery_app.amqp.as_task_v2(str(uuid4()), "reminders.remind", [0])
         connection.Producer().publish(call.body, routing_key=environment.STOCK_QUEUE, headers=call.headers)
     return bool(Path(env["REMINDED"]).read_text())

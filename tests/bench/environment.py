@@ -219,9 +219,9 @@ def _queues() -> tuple[str, ...]:
 
 
 def _messages(queue: str) -> int:
-    from app.broker import celery_app  # noqa: PLC0415
+    from app.broker import connections  # noqa: PLC0415
 
-    return celery_app.depth(queue) or 0
+    return connections.depth(queue) or 0
 
 
 def _purge(queue: str) -> None:

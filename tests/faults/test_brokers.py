@@ -10,7 +10,7 @@ from support.ports import free_port
 from support.stores import ROOT, fetched, poll
 
 from app import errors, settings
-from app.broker import celery_app, tls
+from app.broker import celery_app, connections, tls
 from app.redis import clients
 from drill import redis_cluster, services
 
@@ -41,8 +41,8 @@ def broker(request, tmp_path_factory):
 def use(monkeypatch):
     """Return a function that gives this process another broker."""
     # for busy machines
-    monkeypatch.setattr(celery_app, "CONNECT_TIMEOUT", 60)
-    monkeypatch.setattr(celery_app, "SHORT_TIMEOUTS", dict.fromkeys(celery_app.SHORT_TIMEOUTS, 60))
+    monkeypatch.setattr(connections, "CONNECT_TIMEOUT", 60)
+    monkeypatch.setattr(connections, "SHORT_TIMEOUTS", dict.fromkeys(connections.SHORT_TIMEOUTS, 60))
 
     def set_url(url):
         monkeypatch.setenv("BROKER_URL", url)
@@ -66,16 +66,16 @@ def test_tls_checks_the_authority_and_the_host_unless_the_url_turns_that_off(bro
         f"{other_host};{broker.url}",
     ):
         use(url)
-        celery_app.ping()
+        connections.ping()
         with celery_app.celery_app.connection_for_write().Pool(1).acquire() as pooled:  # as for results and events
-            celery_app.connect(pooled)
+            connections.connect(pooled)
             pooled.collect()
     for url in (other_host, untrusted, broker.url.partition("?")[0]):
         use(url)
         caplog.clear()
         for _ in range(2):
             with pytest.raises(errors.Unavailable):
-                celery_app.ping()
+                connections.ping()
         assert "CERTIFICATE_VERIFY_FAILED" in caplog.text
         assert caplog.text.count(tls.REMEDY) == 1
 
@@ -141,9 +141,9 @@ def test_the_users_of_the_permissions_file_read_the_depths(broker, use, monkeypa
         for name in (*own, "billing.slow"):
             with_one_message(connection, name)
     use(broker.url.replace("://", "://punctual_web:secret@"))
-    assert celery_app.depths(own) == dict.fromkeys(own, 1)
+    assert connections.depths(own) == dict.fromkeys(own, 1)
     use(broker.url.replace("://", "://punctual_worker:secret@"))
-    assert celery_app.depth("billing.slow") == 1
+    assert connections.depth("billing.slow") == 1
     use(broker.url.replace("://", "://punctual_flower:secret@"))
     with suppress(amqp.AccessRefused):  # from 4.2.6 on
-        assert celery_app.depth("default") == 1, "a refusal must not look like a missing queue"
+        assert connections.depth("default") == 1, "a refusal must not look like a missing queue"

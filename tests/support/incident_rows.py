@@ -8,7 +8,7 @@ from sqlalchemy import select, update
 from app import db
 from app.enums import IncidentKind, Trigger
 from app.models import Incident, Run, Task
-from app.monitoring import incidents, recovery
+from app.monitoring import incidents, late_runs, recovery
 from app.monitoring.statistics import rollups
 from app.runs import transitions
 from support.firing import compute_rollups
@@ -55,4 +55,4 @@ def find_late_runs():
     """Run the chores that find late runs, in the order of the beats."""
     compute_rollups()
     with db.transaction() as session:
-        return incidents.find_late(session, db.now(session))[1]
+        return late_runs.find_late(session, db.now(session))[1]

@@ -19,7 +19,7 @@ from app.db import run_conditions
 from app.enums import OPEN, RunState
 from app.process import deadline
 from app.queries.output import whole_text
-from app.runs import transitions
+from app.runs import cancelling
 from app.shards import sessions
 from app.tasks import operations
 from app.tasks.actions import bulk_cancellations, bulk_retries
@@ -150,7 +150,7 @@ def cancel(query: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
     gets its earlier state and error back.
     """
     with auth.transaction() as session:
-        run = transitions.cancel(session, db.now(session), run_id, tag=query["tag"])
+        run = cancelling.cancel(session, db.now(session), run_id, tag=query["tag"])
     return run, tag(run)
 
 

@@ -19,7 +19,7 @@ from app.models import Run
 from app.monitoring import nodes
 from app.monitoring.statistics import durations
 from app.queries.output import whole_text
-from app.runs import other_arguments, transitions
+from app.runs import cancelling, other_arguments
 from app.schedules import timezones
 from app.schemas.fields import Choice, Text
 from app.tasks import locking, operations
@@ -211,7 +211,7 @@ def show_output(run_id: UUID) -> flask.Response:
 @once.view
 def cancel_run(run_id: UUID) -> flask.Response:
     with auth.transaction() as session:
-        run = transitions.cancel(session, db.now(session), run_id)
+        run = cancelling.cancel(session, db.now(session), run_id)
     ended = "Run cancelled." if run.state == RunState.CANCELLED else "Retry cancelled."
     return redirect_back(ended if run.finished_at else "Cancelling…", _address(run_id))
 

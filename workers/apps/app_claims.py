@@ -11,7 +11,7 @@ from uuid import UUID
 from kombu import Connection, Exchange, Producer, Queue
 
 from app import db, messages, settings
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.broker.apps import deferred_inbox, run_signatures
 from app.runs.apps import app_claims, resends
 from app.runs.apps.app_claims import AppClaim
@@ -140,5 +140,5 @@ def sweep(names: list[str]) -> None:
         overdue = resends.find_sweepable(session, queues)
     for queue in overdue:
         # A `rate_limit` leaves a worker room beside a backlog, and a copy would only wait behind that.
-        if not celery_app.depth(queue) and (resent := db.run_in_transaction(partial(resends.sweep, queue=queue))):
+        if not connections.depth(queue) and (resent := db.run_in_transaction(partial(resends.sweep, queue=queue))):
             log.info("queue %s has %d unclaimed runs, sending them again", queue, len(resent))

@@ -14,7 +14,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import db, messages, settings
-from app.broker import celery_app, queue_names
+from app.broker import celery_app, connections, queue_names
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import nodes
@@ -95,7 +95,7 @@ def _observe(details: Fields, queues: Collection[str], markers: Fields, now: flo
     must_mark = now - details["marked_at"] > MARKER_INTERVAL
     try:
         for queue in set(queues) - drained.keys():
-            if not celery_app.depth(queue):
+            if not connections.depth(queue):
                 drained[queue] = [now, now]
             elif queue in markers:
                 drained[queue] = [min(markers[queue], now), now]
@@ -111,7 +111,7 @@ def _send_marker(queue: str, now: float) -> None:
     app = celery_app.celery_app
     message = app.amqp.as_task_v2(str(uuid4()), "celery.accumulate", ignore_result=True)
     headers = message.headers | {MARKER_HEADER: {queue: now}}
-    with celery_app.open_connection() as connection, celery_app.channel_of(connection) as channel:
+    with connections.open_connection() as connection, connections.channel_of(connection) as channel:
         producer = connection.Producer(channel, serializer="json")
         producer.publish(message.body, routing_key=queue_names.on_broker(queue), headers=headers, **message.properties)
 
@@ -131,7 +131,7 @@ def _forget_unacknowledged(runs: Collection[UUID], now: datetime) -> None:
     if celery_app.is_amqp():
         return
     lost = set(runs)
-    with celery_app.open_connection() as connection:
+    with connections.open_connection() as connection:
         client = connection.default_channel.client
         for tag, entry in client.hscan_iter("unacked", count=1_000):
             message = json.loads(entry)[0]

@@ -11,7 +11,7 @@ from app import db
 from app.access.actors import Actor
 from app.enums import Role, Via
 from app.models import Run
-from app.runs import transitions
+from app.runs import cancelling
 from workers.attempt import write_queue
 
 ACTOR = Actor(id=str(Via.CELERY), name="revoke", role=Role.OPERATOR, via=Via.CELERY)
@@ -23,8 +23,8 @@ def cancel(run_ids: Collection[UUID], *, interrupts: bool) -> list[UUID]:
     query = select(Run).where(Run.id.in_(run_ids)).order_by(Run.id).with_for_update()
     with db.transaction(ACTOR) as session:
         runs = session.scalars(query).all()
-        chosen = [run for run in runs if not run.finished_at and (interrupts or transitions.is_waiting(run))]
-        transitions.cancel_locked(session, db.now(session), chosen)
+        chosen = [run for run in runs if not run.finished_at and (interrupts or cancelling.is_waiting(run))]
+        cancelling.cancel_locked(session, db.now(session), chosen)
         spared = [run.id for run in runs if not run.finished_at and not run.cancel_reason]
         settled = {run.id for run in runs}.difference(spared)
     for run_id in settled:  # PostgreSQL decides from now on, and somebody may retry the run

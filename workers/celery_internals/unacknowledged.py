@@ -19,7 +19,7 @@ from uuid import uuid4
 from kombu.transport.redis import QoS
 from kombu.utils import json
 
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.telemetry import outages
 
 ANSWER_TIMEOUT = 1.0
@@ -122,7 +122,7 @@ def catch_up() -> None:
     if not _count_missed():
         return
     try:
-        with celery_app.open_connection() as connection:
+        with connections.open_connection() as connection:
             _make_missed_changes(connection.default_channel)
     except Exception as exc:  # noqa: BLE001 - kombu and redis-py raise their own errors
         _outage.begin("cannot return or acknowledge %d messages, retrying: %r", _count_missed(), exc)
@@ -166,7 +166,7 @@ def return_remaining() -> None:
     if not _count():
         return
     try:
-        with celery_app.open_connection(timeout=ANSWER_TIMEOUT) as connection:
+        with connections.open_connection(timeout=ANSWER_TIMEOUT) as connection:
             _make_missed_changes(connection.default_channel)
             for holder in tuple(_holders.values()):
                 _return_all(holder, connection.default_channel)

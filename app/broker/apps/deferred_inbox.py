@@ -10,7 +10,7 @@ from amqp.exceptions import MessageNacked
 from kombu import Connection, Queue
 
 from app import messages, settings
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.broker.apps.deferred_calls import DeferredCall
 from punctual.celery.deferring.deferred_queue import NAME, QUEUE, READ_KEY
 
@@ -33,13 +33,13 @@ HEARTBEAT = 10
 @contextlib.contextmanager
 def connect(*, confirms: bool = True) -> Iterator[Connection]:
     """Open a connection with heartbeats. With `confirms`, the broker confirms the messages that it sends."""
-    options = celery_app.SHORT_TIMEOUTS | {"confirm_publish": confirms}
+    options = connections.SHORT_TIMEOUTS | {"confirm_publish": confirms}
     connection = celery_app.celery_app.connection_for_read(heartbeat=HEARTBEAT, transport_options=options)
     try:
-        celery_app.connect(connection)
+        connections.connect(connection)
         yield connection
     finally:
-        celery_app.close(connection)
+        connections.close(connection)
 
 
 def batches(connection: Connection, queue: Queue = QUEUE, size: int = BATCH) -> Iterator[list[Any]]:
@@ -127,7 +127,7 @@ def dead_letter(connection: Connection, body: Any) -> None:
 
 
 def _publish(connection: Connection, queue: str, body: Any, headers: Any, properties: Any, priority: int) -> None:
-    with celery_app.channel_of(connection) as channel:
+    with connections.channel_of(connection) as channel:
         priority = priority if celery_app.is_amqp() else 0
         message = channel.prepare_message(body, priority, "application/json", "utf-8", headers, properties)
         channel.basic_publish(message, exchange="", routing_key=queue, mandatory=True, timeout=HEARTBEAT)

@@ -18,7 +18,7 @@ from app.db import run_conditions
 from app.enums import CLAIMABLE, Reason, RunState, TaskState
 from app.messages import MAX_TIMEOUT, RunReference
 from app.models import Run, Task
-from app.runs import attempts, expiry, limits, slow_claims
+from app.runs import admission, attempts, expiry, slow_claims
 from app.runs.apps import resends
 from app.runs.attempts import external
 from punctual.celery.shared import claims
@@ -245,8 +245,8 @@ _CLAIM_TEXT = f"""
         END
         RETURNING claim, cancel_reason IS NOT NULL OR is_deleted AS must_stop, is_current,
             CASE WHEN attempt_started_at = statement_timestamp() THEN "limit" END AS "limit",
-            {limits.ADMITTED_AT} AS admitted_at
-    ), counted AS ({limits.COUNT_LATE_STARTS})
+            {admission.ADMITTED_AT} AS admitted_at
+    ), counted AS ({admission.COUNT_LATE_STARTS})
     SELECT claim, must_stop, is_current, "limit", statement_timestamp() FROM claimed
 """  # noqa: S608 - constants
 _CLAIM = db.DriverStatement(text(_CLAIM_TEXT.format(skip="")))

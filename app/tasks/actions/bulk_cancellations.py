@@ -13,7 +13,7 @@ from app.db import run_conditions
 from app.enums import OPEN
 from app.models import Run
 from app.queries import previews
-from app.runs import transitions
+from app.runs import cancelling
 
 MAX_RUNS = 1_000
 """Maximum number of runs that one call cancels."""
@@ -56,5 +56,5 @@ def cancel(
     runs, more = runs[:MAX_RUNS], len(runs) > MAX_RUNS
     if dry_run:
         return DryResult(runs=len(runs), more=more, items=runs, as_of=now)
-    transitions.cancel_locked(session, now, runs)
+    cancelling.cancel_locked(session, now, runs)
     return CancelResult(runs=len(runs), more=more)

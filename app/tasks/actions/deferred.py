@@ -12,7 +12,7 @@ from app import db, errors, messages, schemas, settings
 from app.broker.apps.deferred_calls import DeferredCall
 from app.enums import IN_USE, Reason
 from app.models import Run, Task
-from app.runs import transitions
+from app.runs import cancelling
 from app.tasks import lifecycle
 from punctual.errors import error_lines
 
@@ -48,7 +48,7 @@ def revoke(session: Session, now: datetime, call_ids: Collection[str]) -> list[D
     """
     is_revoked = Task.call_id == any_(literal(list(call_ids), ARRAY(Text)))  # more than a statement has parameters
     tasks = session.scalars(select(Task).where(is_revoked).order_by(Task.id).with_for_update()).all()
-    transitions.cancel_waiting(session, now, [task.id for task in tasks], Reason.BY_USER)
+    cancelling.cancel_waiting(session, now, [task.id for task in tasks], Reason.BY_USER)
     if upcoming := [task for task in tasks if task.state in IN_USE]:
         lifecycle.delete_all(session, now, upcoming)
     was_sent = select(Run.id).where(Run.task_id == Task.id, Run.published_at.is_not(None) | Run.started_at.is_not(None))

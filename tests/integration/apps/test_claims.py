@@ -15,7 +15,7 @@ from app.broker.apps import run_signatures
 from app.dispatch import outbox
 from app.enums import RunState
 from app.models import Attempt, Incident, Limit, Run, Task
-from app.runs import transitions
+from app.runs import cancelling, transitions
 from app.runs.apps import resends
 from app.runs.attempts import external
 from app.tasks import lifecycle
@@ -149,7 +149,7 @@ def test_a_cancellation_does_not_wait_for_the_countdown_of_a_retry(send, steps, 
         elif step == "retry":
             assert ask(entry(run, 1)) == ["granted"]
         else:
-            db.run_in_transaction(lambda session: transitions.cancel(session, db.now(session), row(run).id))
+            db.run_in_transaction(lambda session: cancelling.cancel(session, db.now(session), row(run).id))
     assert row(run).state == state
     assert ask(entry(run), entry(run, 2))[1] == "cancelled"
     assert (row(run).state, row(run).reason) == ("cancelled", "by_user")

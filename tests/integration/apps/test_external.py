@@ -13,7 +13,7 @@ from app.dispatch import batching, outbox
 from app.enums import Reason, RunState
 from app.messages import CALLS_QUEUE, EXTERNAL_GRACE, Message, RunReference
 from app.models import Run, Target
-from app.runs import transitions
+from app.runs import cancelling, transitions
 from app.runs.attempts import external
 from app.tasks import lifecycle
 from beat.chores.repairs import Repairs
@@ -170,7 +170,7 @@ def test_the_reference_of_a_run_with_an_own_target_is_rejected(sent):
 def test_a_result_for_a_cancelled_run_is_ignored(sent):
     reference = sent().reference
     with db.transaction() as session:
-        transitions.cancel(session, db.now(session), reference.run)
+        cancelling.cancel(session, db.now(session), reference.run)
     assert not succeed(reference)
     assert reread(reference).state == RunState.CANCELLED
 

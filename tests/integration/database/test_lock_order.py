@@ -15,7 +15,7 @@ from support.run_rows import failing
 from app import db
 from app.enums import RunState
 from app.models import Run, Task
-from app.runs import transitions
+from app.runs import cancelling, transitions
 from app.runs.attempts import claims, endings
 from app.tasks import lifecycle
 from app.tasks.actions import bulk, bulk_cancellations
@@ -52,7 +52,7 @@ ON_WAITING_RUNS = {
     "claim": claim,
     "cancel": in_transaction(lambda session, now, _: bulk_cancellations.cancel(session, now)),
     "delete": in_transaction(lambda session, now, _: bulk.delete(session, now, {})),
-    "supersede": in_transaction(lambda session, now, sent: transitions.supersede(session, now, task_ids(sent))),
+    "supersede": in_transaction(lambda session, now, sent: cancelling.supersede(session, now, task_ids(sent))),
     "unsent": in_transaction(lambda session, _, sent: transitions.mark_unsent(session, references(sent)), db.lookups),
 }
 ON_RUNNING_RUNS = {

@@ -18,7 +18,7 @@ from support.replicas import held_back, plain, replica
 from app import db, settings
 from app.db import replica as reads
 from app.dispatch import firing, outbox
-from app.runs import transitions
+from app.runs import cancelling
 from app.tasks import lifecycle
 from app.tasks.actions import extra_runs
 from app.tasks.pauses import pausing
@@ -209,7 +209,7 @@ DECISIONS = {
     "run": lambda session, task: extra_runs.run(session, NOW, task, None, None),
     "backfill": lambda session, task: extra_runs.backfill(session, NOW, task, []),
     "take what is pending": lambda session, _: outbox.reserve_pending(session),
-    "cancel": lambda session, _: transitions.cancel(session, NOW, UUID(int=1)),
+    "cancel": lambda session, _: cancelling.cancel(session, NOW, UUID(int=1)),
     "rescue": lambda session, _: executor.rescue(session),
 }
 

@@ -13,7 +13,7 @@ from app import db, queries
 from app.enums import Health, IncidentKind, NodeKind, Reason, Trigger
 from app.messages import RunReference
 from app.models import Incident, Run, Task
-from app.monitoring import incidents, nodes, recovery
+from app.monitoring import incidents, late_runs, nodes, recovery
 from app.monitoring.incidents import Problem
 from app.monitoring.statistics import rollups
 from app.queries.task_counts import health_counts
@@ -139,7 +139,7 @@ def test_runs_that_wait_in_one_queue_are_one_group_after_the_failures(create, qu
     finish(create(), BUSY)
     compute_rollups()
     with db.transaction() as session:
-        incidents.find_late(session, db.now(session))
+        late_runs.find_late(session, db.now(session))
     [failed, behind] = groups()
     assert failed.kind == "failed"
     assert (behind.cause, behind.tasks, len(behind.incidents)) == (f"Queue reports {cause}", 27, 10)

@@ -13,7 +13,7 @@ from app import db
 from app.dispatch import firing
 from app.enums import IncidentKind, IncidentSubject
 from app.models import Incident, Run, Task
-from app.monitoring import incidents
+from app.monitoring import incidents, late_runs
 from app.monitoring.statistics import rollups
 from app.tasks.actions import extra_runs
 from app.tasks.pauses import pausing
@@ -116,7 +116,7 @@ def test_the_incident_of_a_late_one_time_task_closes_when_the_run_starts(create)
 def test_beats_that_search_for_late_runs_at_the_same_time_count_them_once(task):
     add_run(task, LATE)
     compute_rollups()
-    find = partial(db.run_in_transaction, lambda session: incidents.find_late(session, db.now(session)))
+    find = partial(db.run_in_transaction, lambda session: late_runs.find_late(session, db.now(session)))
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda _: find(), range(4)))
     assert [each.occurrences for each in find_incidents()] == [1]
@@ -125,8 +125,8 @@ def test_beats_that_search_for_late_runs_at_the_same_time_count_them_once(task):
 def test_many_late_tasks_are_reported_in_several_transactions_without_repeating_the_search(
     create, monkeypatch, statements
 ):
-    monkeypatch.setattr(incidents, "MAX_SECONDS", -1)  # each transaction exceeds its time limit immediately
-    monkeypatch.setattr(incidents, "MAX_LATE_TASKS", 2)
+    monkeypatch.setattr(late_runs, "MAX_SECONDS", -1)  # each transaction exceeds its time limit immediately
+    monkeypatch.setattr(late_runs, "MAX_LATE_TASKS", 2)
     for _ in range(3):
         add_run(create(), LATE)
     turns = 0

@@ -24,7 +24,7 @@ LINEAR_MARGIN = 1.2
 
 LARGE_BATCHES = (
     "app.access.audit_log.BATCH",
-    "app.monitoring.incidents.MAX_LATE_TASKS",
+    "app.monitoring.late_runs.MAX_LATE_TASKS",
     "app.monitoring.recovery.BATCH",
     "app.monitoring.statistics.rollups.CREATED_PER_BATCH",
     "app.notifications.sender.MAX_INCIDENTS",

@@ -8,7 +8,7 @@ from support.system.worker import TARGETS
 
 from app import db, queries, shards
 from app.models import StoredOffer
-from app.runs import limits
+from app.runs import admission
 from app.shards import sessions
 
 EVERY_SECOND = {"type": "interval", "every": 1}
@@ -42,11 +42,11 @@ def test_misrouted_tasks_do_not_block_their_limit(system):
 def test_the_turns_of_a_limit_do_not_load_the_offers_of_apps(system, system_settings):
     system.add_app()
     system.call("PUT", "/limits/crm", json={"concurrency": 1})
-    db.run_in_transaction(lambda session: limits.choose_runs(session, ["crm"]))
+    db.run_in_transaction(lambda session: admission.choose_runs(session, ["crm"]))
     loaded = []
     with db.transaction() as session:
         event.listen(session, "loaded_as_persistent", lambda _session, row: loaded.append(type(row)))
-        limits.choose_runs(session, ["crm"])
+        admission.choose_runs(session, ["crm"])
     assert loaded
     assert StoredOffer not in loaded
 

@@ -14,9 +14,9 @@ from app.dispatch import outbox, publishing
 from app.enums import Reason
 from app.messages import RunReference
 from app.models import Duration, Limit, Node, Run
-from app.monitoring import incidents
+from app.monitoring import incidents, late_runs
 from app.monitoring.statistics import rollups
-from app.runs import limits
+from app.runs import admission, limits
 from app.tasks import lifecycle
 from beat.routines.admitter import Admitter
 
@@ -43,7 +43,7 @@ def waiting(fields, postbox):
 
 def claim(session):
     """Claim the runs that may start now. Return their messages, and the limits that other runs wait for."""
-    return outbox.reserve_limited(session, limits.find_waiting(session))
+    return outbox.reserve_limited(session, admission.find_waiting(session))
 
 
 def release():
@@ -234,7 +234,7 @@ def test_waiting_for_a_limit_is_not_lateness(waiting):
     with db.transaction() as session:
         rollups.reopen(session, [run.scheduled_for - minute for run in (first, second)])
         rollups.update(session, db.now(session))
-        incidents.find_late(session, db.now(session))
+        late_runs.find_late(session, db.now(session))
         assert incidents.open_counts(session)["late"] == 0
         assert rollups.punctuality(session, db.now(session), timedelta(hours=1)).share == 1
     assert reread(first).limited_for > minute

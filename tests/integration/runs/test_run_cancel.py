@@ -8,7 +8,7 @@ from support.run_rows import ERROR, do, failing, reference, reread  # noqa: F401
 from app import db, errors
 from app.enums import Reason, RunState
 from app.models import Run
-from app.runs import attempts, transitions
+from app.runs import attempts, cancelling
 from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import lifecycle
 
@@ -17,14 +17,14 @@ pytestmark = pytest.mark.usefixtures("database")
 
 def test_a_cancelled_waiting_run_never_starts(reference):
     with db.transaction() as session:
-        run = transitions.cancel(session, db.now(session), reference.run)
+        run = cancelling.cancel(session, db.now(session), reference.run)
     assert (run.state, run.reason) == (RunState.CANCELLED, Reason.BY_USER)
     assert not executor.claim(reference, "one@host")
 
 
 def cancel(reference):
     with db.transaction() as session:
-        return transitions.cancel(session, db.now(session), reference.run)
+        return cancelling.cancel(session, db.now(session), reference.run)
 
 
 def test_a_running_run_is_cancelled_by_its_worker(reference):

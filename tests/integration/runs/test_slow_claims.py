@@ -12,7 +12,7 @@ from support.run_rows import do, put
 from app import db
 from app.dispatch import outbox, publishing
 from app.models import Limit, Run
-from app.runs import attempts, limits
+from app.runs import admission, attempts
 from app.runs.apps import app_claims
 from app.runs.slow_claims import count_starts
 from punctual.celery.shared import claims
@@ -67,7 +67,7 @@ def test_a_slow_claim_does_not_use_up_the_pause(create, postbox, configure, slow
     messages, _ = do(outbox.reserve_limited, ["crm"])
     put(per_second=2)
     # the runs become late only during their claim
-    sent_at = do(db.now) - limits.START_DELAY + timedelta(seconds=0.15)
+    sent_at = do(db.now) - admission.START_DELAY + timedelta(seconds=0.15)
     execute(update(Run).values(published_at=sent_at))
 
     claim([replace(message.reference, sent_at=sent_at) for message in messages])
@@ -103,5 +103,5 @@ def test_a_beat_keeps_a_pause_that_a_claim_sets_while_the_beat_chooses_runs(froz
 
     with db.transaction() as session:
         event.listen(session.connection(), "before_cursor_execute", pause_first)
-        limits.choose_runs(session, ["crm"])
+        admission.choose_runs(session, ["crm"])
         assert session.get(Limit, "crm").next_at == later

@@ -14,7 +14,7 @@ from amqp.abstract_channel import AbstractChannel
 from support.timing import own_time
 
 from app import settings
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.broker import publisher as broker_publisher
 from app.broker.apps import run_signatures
 from app.messages import DEAD_LETTERS, MAX_TIMEOUT, Message, RunReference
@@ -72,7 +72,7 @@ def test_a_confirmed_batch_is_returned_and_counted(publisher, monkeypatch):
     monkeypatch.setattr(broker_publisher, "CONFIRM_TIMEOUT", 30)  # longer, because the disk may be busy
     batch = [message() for _ in range(1000)]
     assert publisher.publish(batch) == batch
-    assert celery_app.depth("default") == 1000
+    assert connections.depth("default") == 1000
 
 
 def test_a_message_is_an_ordinary_celery_message_with_a_run_reference(publisher):
@@ -112,26 +112,26 @@ def test_each_wait_for_the_broker_has_its_own_progress_mark(publisher, marks_bef
     publisher.is_connected()
     publisher.is_connected()
     assert len(publisher.publish([message("test.new"), message()])) == 2
-    depths = celery_app.depths(["default", "test.new", "test.none"])
+    depths = connections.depths(["default", "test.new", "test.none"])
     assert [name for name, depth in depths.items() if depth is None] == ["test.none"]
     publisher.close()
-    celery_app.ping()
+    connections.ping()
     assert len(marks_before_waits) > 15
     for mark, times in Counter(marks_before_waits).items():
-        assert times * max(celery_app.SHORT_TIMEOUTS.values()) < mark.timeout, mark
+        assert times * max(connections.SHORT_TIMEOUTS.values()) < mark.timeout, mark
     with celery_app.celery_app.connection_for_write() as connection:
         connection.default_channel.queue_delete("test.new")
 
 
 def test_a_connection_to_an_unresponsive_broker_is_closed_quickly(publisher):
     link, url = tcp_proxy.server(os.environ["BROKER_URL"])
-    connection = celery_app.celery_app.connection_for_write(url, transport_options=celery_app.SHORT_TIMEOUTS)
-    celery_app.connect(connection)
+    connection = celery_app.celery_app.connection_for_write(url, transport_options=connections.SHORT_TIMEOUTS)
+    connections.connect(connection)
     assert connection.default_channel.is_open
     with link.silent():
         started_at = own_time()
-        celery_app.close(connection)
-        assert own_time() - started_at < celery_app.SHORT_TIMEOUTS["read_timeout"]
+        connections.close(connection)
+        assert own_time() - started_at < connections.SHORT_TIMEOUTS["read_timeout"]
     assert not connection.connected
     link.close()
 
@@ -143,7 +143,7 @@ def test_messages_for_a_deleted_queue_are_returned_and_the_queue_is_declared_aga
     lost, kept_message = message(), message("test.kept")
     assert publisher.publish([lost, kept_message]) == [kept_message]
     assert publisher.publish([lost]) == [lost]
-    assert celery_app.depth("default") == 1
+    assert connections.depth("default") == 1
     with celery_app.celery_app.connection_for_write() as connection:
         connection.default_channel.queue_delete("test.kept")
 
@@ -182,12 +182,12 @@ def test_sending_to_a_broker_that_stops_reading_ends_before_the_watchdog_interve
     ours, theirs = socket.socketpair()
     with transport.sock, theirs:
         ours.setsockopt(
-            socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", celery_app.SHORT_TIMEOUTS["write_timeout"], 0)
+            socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", connections.SHORT_TIMEOUTS["write_timeout"], 0)
         )
         transport.sock, transport._write, transport._quick_recv = ours, ours.sendall, ours.recv
         started_at = own_time()
         assert publisher.publish([message(args=["x" * 32_768]) for _ in range(100)]) == []
-    assert own_time() - started_at < celery_app.WAIT_LIMIT
+    assert own_time() - started_at < connections.WAIT_LIMIT
     assert publisher.connection is None
 
 
@@ -206,7 +206,7 @@ def test_a_lost_or_unresponsive_connection_is_noticed_before_runs_are_claimed_fo
     ours, theirs = socket.socketpair()
     with transport.sock, theirs:
         ours.setsockopt(
-            socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", celery_app.SHORT_TIMEOUTS["read_timeout"], 0)
+            socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", connections.SHORT_TIMEOUTS["read_timeout"], 0)
         )
         transport.sock, transport._write, transport._quick_recv = ours, ours.sendall, ours.recv
         assert not publisher.is_connected()
@@ -288,4 +288,4 @@ def test_runs_for_a_missing_external_queue_stay_pending_and_this_is_logged(publi
     theirs, ours = message("test.billing", target="billing.charge"), message()
     assert publisher.publish([theirs, ours]) == [ours]
     assert "queue test.billing does not exist" in caplog.text
-    assert celery_app.depth("test.billing") is None
+    assert connections.depth("test.billing") is None

@@ -9,7 +9,7 @@ import pytest
 from amqp import Message as AmqpMessage
 from support.stores import need, poll
 
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.broker.alarms import alarm
 from app.broker.publisher import Publisher
 from app.messages import Message, RunReference
@@ -64,7 +64,7 @@ def test_only_one_publisher_is_blocked_and_all_continue_after_the_alarm(node, si
             assert not second.publish(batch())
             assert not second.is_connected()
             assert count_blocked(node) <= 2
-        poll(lambda: celery_app.depth("test.alarms"))  # readers continue, because they end a memory alarm
+        poll(lambda: connections.depth("test.alarms"))  # readers continue, because they end a memory alarm
         control(node, "set_vm_memory_high_watermark", "0.9")
         poll(lambda: first.publish(batch()) and second.publish(batch()))
 
@@ -80,7 +80,7 @@ def test_publishing_continues_if_a_restart_ends_a_disk_alarm(node):
 
 def test_rabbitmq_drops_a_short_connection_that_was_closed_during_an_alarm(node):
     control(node, "set_vm_memory_high_watermark", "0")
-    with celery_app.open_connection() as connection, suppress(TimeoutError):
+    with connections.open_connection() as connection, suppress(TimeoutError):
         channel = connection.channel()
         channel.basic_publish(AmqpMessage("marker"), routing_key="nowhere")
         channel.basic_qos(0, 0, a_global=False)

@@ -20,6 +20,7 @@ from support.callers import signed_in
 
 from app import db, settings
 from app.broker import celery_app
+from app.broker import connections as broker_connections
 from app.broker.publisher import Publisher
 from app.db import connections
 from app.dispatch import wakeup
@@ -144,7 +145,7 @@ def batch():
 
 
 def broker_port():
-    with celery_app.open_connection() as connection:
+    with broker_connections.open_connection() as connection:
         return connection.port
 
 
@@ -175,7 +176,7 @@ def test_only_one_publisher_waits_for_a_silent_broker(use_broker, link_to, diall
             dialled.clear()
             assert not second.publish(batch())
             assert not second.is_connected()
-            assert celery_app.depths(["default"]) == {"default": None}
+            assert broker_connections.depths(["default"]) == {"default": None}
             assert link.port not in dialled
         assert eventually(lambda: first.publish(batch()) and second.is_connected())
 

@@ -15,7 +15,7 @@ from app.db import pools
 from app.dispatch import early_firing
 from app.enums import TaskState
 from app.models import Run, Task
-from app.runs import transitions
+from app.runs import cancelling
 from app.tasks import lifecycle
 from app.tasks.actions import bulk_retries, extra_runs
 from app.tasks.pauses import pausing
@@ -162,7 +162,7 @@ def test_tasks_that_depend_on_more_than_their_row_are_fired_at_the_slot(bursts, 
         running = extra_runs.run(session, bursts.now, busy.id, None, None)
     bursts.look_ahead()
     with db.transaction() as session:
-        transitions.cancel(session, bursts.now, running.id)
+        cancelling.cancel(session, bursts.now, running.id)
     bursts.commit()
     assert bursts.fired() == ids(plain)
     bursts.beat.tick()

@@ -26,7 +26,7 @@ from app.dispatch import batching, outbox
 from app.enums import Reason, RunState
 from app.messages import Batch
 from app.models import Run, Target, Task
-from app.runs import attempts, transitions
+from app.runs import attempts, cancelling
 from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import lifecycle
 from workers import cancellation
@@ -210,7 +210,7 @@ def test_a_batch_that_is_delivered_twice_is_executed_once(batched):
 def test_a_cancelled_run_is_not_executed(batched):
     batch = batched({}, {"behaviour": "fail"}, {})
     with db.transaction() as session:
-        transitions.cancel(session, db.now(session), batch.messages[1].id)
+        cancelling.cancel(session, db.now(session), batch.messages[1].id)
     work(batch)
     assert states(batch) == ["succeeded", "cancelled", "succeeded"]
 

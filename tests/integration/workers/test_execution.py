@@ -20,7 +20,7 @@ from app import clock, db, errors
 from app.broker.celery_app import celery_app
 from app.enums import Reason, RunState
 from app.models import Run, Task
-from app.runs import attempts, transitions
+from app.runs import attempts, cancelling
 from app.runs.attempts import claims
 from app.tasks import lifecycle
 from punctual import PermanentFailure, RetryLater
@@ -183,7 +183,7 @@ def cancel(run):
 
 def test_a_cancelled_run_is_interrupted_and_recorded_as_cancelled(message, execute):
     with db.transaction() as session:
-        transitions.cancel(session, db.now(session), message.id)  # the signal arrives while the run is waiting
+        cancelling.cancel(session, db.now(session), message.id)  # the signal arrives while the run is waiting
         session.execute(update(Run).values(state="queued", reason=None, finished_at=None, cancel_reason="by_user"))
     execute(message, cancel(message.id))
     run = reread(message)

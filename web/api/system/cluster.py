@@ -6,7 +6,7 @@ from typing import Any
 
 from app import db, models, queries
 from app.access import actors
-from app.broker import celery_app
+from app.broker import connections
 from app.monitoring import clocks, nodes, queue_machines
 from app.problems import diagnosis
 from app.shards import availability
@@ -33,7 +33,7 @@ def show() -> dict[str, Any]:
         if actor and actor.queues is not None:
             machines = {queue: machines.get(queue, []) for queue in actor.queues}
     # after the transaction, because it calls the broker
-    depths = celery_app.depths(queue.name for queue in cluster_.queues)
+    depths = connections.depths(queue.name for queue in cluster_.queues)
     found = diagnosis.with_broker(found, depths)
     depths = queries.visible_depths(actor, depths)
     return {

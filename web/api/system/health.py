@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeVar
 from sqlalchemy.orm import Session
 
 from app import db, errors, shards
-from app.broker import celery_app
+from app.broker import connections
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import database_outages, nodes, readiness
@@ -23,7 +23,7 @@ from web.ttl_cache import Cached
 Result = TypeVar("Result")
 
 
-SERVICES: dict[str, Callable[[], object]] = {"database": db.ping, "redis": clients.ping, "broker": celery_app.ping}
+SERVICES: dict[str, Callable[[], object]] = {"database": db.ping, "redis": clients.ping, "broker": connections.ping}
 
 
 class Outages(NamedTuple):

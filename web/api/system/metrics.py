@@ -9,7 +9,7 @@ from sqlalchemy import func, select, text
 from sqlalchemy.orm import Session
 
 from app import db, errors, forecast, queries, settings
-from app.broker import celery_app
+from app.broker import connections
 from app.db import run_conditions
 from app.dispatch import firing
 from app.enums import OPEN, RunState, TaskState
@@ -71,7 +71,7 @@ def _read_metrics() -> tuple[Metric, ...]:
         return (gauge("punctual_up", "Whether PostgreSQL is available.", 0), *of_shards)
     metrics += of_shards
     queues = _selected_queues(cluster)
-    depths = celery_app.depths(queue.name for queue in queues)  # after the transaction, because it calls the broker
+    depths = connections.depths(queue.name for queue in queues)  # after the transaction, because it calls the broker
     return (gauge("punctual_up", "Whether PostgreSQL is available.", 1), *metrics, *_queues(cluster, queues, depths))
 
 

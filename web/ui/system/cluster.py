@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import flask
 
 from app import db, forecast, queries, settings, shards
-from app.broker import celery_app
+from app.broker import connections
 from app.monitoring import nodes, vanished
 from app.problems import diagnosis, kinds
 from app.problems.problem import Part, Problem
@@ -39,7 +39,7 @@ def cluster() -> flask.Response:
         found = diagnosis.find(session, cluster_)
         vanished_nodes = vanished.find(session, cluster_.now)
         outlook = forecast.stored(session)
-    depths = celery_app.depths(queue.name for queue in cluster_.queues)  # after the transaction: it calls the broker
+    depths = connections.depths(queue.name for queue in cluster_.queues)  # after the transaction: it calls the broker
     found = diagnosis.with_broker(found, depths)
     depths = queries.visible_depths(auth.actor(), depths)
     return page(

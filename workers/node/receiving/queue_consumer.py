@@ -15,7 +15,7 @@ from celery.worker.state import maybe_shutdown
 from kombu.common import ignore_errors
 from kombu.exceptions import OperationalError
 
-from app.broker import celery_app, queue_names
+from app.broker import celery_app, connections, queue_names
 from app.messages import CALLS_QUEUE
 from workers.celery_internals import redis_reads
 from workers.celery_internals.split_consumer import SplitConsumer
@@ -110,7 +110,7 @@ class QueueConsumer(SplitConsumer):
         This connection has short timeouts, because RabbitMQ leaves a declaration unanswered during its failover.
         """
         queues = self.app.amqp.queues
-        with celery_app.open_connection() as conn:
+        with connections.open_connection() as conn:
             for name in {*queues.consume_from} | self.unavailable:
                 if self.can_consume(conn, name):
                     queues.select_add(queues[name])
@@ -150,7 +150,7 @@ class QueueConsumer(SplitConsumer):
     def refusal(conn: Any, name: str) -> Exception | None:
         """Declare a queue, on a separate channel because a refusal closes it. Return why it cannot be consumed."""
         try:
-            with celery_app.channel_of(conn) as channel:
+            with connections.channel_of(conn) as channel:
                 celery_app.queue(name)(channel).declare()
         except conn.channel_errors as exc:
             return exc  # type: ignore[no-any-return]
@@ -180,7 +180,7 @@ class QueueConsumer(SplitConsumer):
             self.async_runs.follow(self)
 
     def ensure_connected(self, conn: Any) -> Any:
-        self._retry(partial(celery_app.connect, conn))
+        self._retry(partial(connections.connect, conn))
         return conn
 
     def _retry(self, call: Callable[[], object]) -> None:

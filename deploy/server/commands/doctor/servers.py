@@ -14,7 +14,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import db, errors, queries, settings
-from app.broker import celery_app
+from app.broker import connections
 from app.db import connection_limits, engine, migration_checks, schema, shards
 from app.monitoring import clocks, nodes
 from app.notifications import contacts
@@ -71,7 +71,7 @@ def redis_server(log: Path | None) -> Iterator[Finding]:
 
 def broker(log: Path | None) -> Iterator[Finding]:
     try:
-        celery_app.ping()
+        connections.ping()
     except errors.Unavailable:
         yield problem("broker", "does not answer", _outage_remedy("BROKER_URL", log))
     else:

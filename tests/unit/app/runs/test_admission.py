@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from app.runs import limits
+from app.runs import admission
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -21,8 +21,8 @@ def starts(per_second, checks):
     """Return the times of all starts if the limit is checked at these times while runs wait."""
     limit, start_times = make_limit(per_second=per_second), []
     for now in checks:
-        number = limits.free_places(limit, now)
-        limit.next_at = limits.next_start(limit, now, number)
+        number = admission.free_places(limit, now)
+        limit.next_at = admission.next_start(limit, now, number)
         start_times += [now] * number
     return start_times
 
@@ -51,9 +51,9 @@ def test_regular_checks_use_the_whole_rate():
         ({"concurrency": 5, "running": 15}, 0),
         ({"concurrency": 3, "per_second": 1000, "next_at": NOON - timedelta(seconds=1)}, 3),
         ({"paused_until": NOON + timedelta(seconds=1)}, 0),
-        ({"paused_until": NOON - timedelta(seconds=1)}, limits.BATCH),
-        ({"next_at": None}, limits.BATCH),
+        ({"paused_until": NOON - timedelta(seconds=1)}, admission.BATCH),
+        ({"next_at": None}, admission.BATCH),
     ],
 )
 def test_free_places_of_a_limit(limit, places):
-    assert limits.free_places(make_limit(**limit), NOON) == places
+    assert admission.free_places(make_limit(**limit), NOON) == places
