@@ -127,7 +127,7 @@ def _read_inputs(session: Session) -> Inputs:
     tasks = awaited.find(partial(reading.ask_each, session), keys)
     inputs = {}
     for wait in waits:
-        named = (tasks.get(key, awaited.Scope.of_task(wait)) for key in awaited.keys_of(wait.kwargs))
+        named = (tasks.get(key, awaited.Scope(**wait.wait_scope)) for key in awaited.keys_of(wait.kwargs))
         inputs[wait.id] = [task.id for task in named if task]
     return inputs
 

@@ -44,7 +44,7 @@ def update() -> int:
         messages = {row.task_id: row.message for row in stored}
     changed = {}
     for wait in waits:
-        found = next(of_call(wait.kwargs, tasks, awaited.Scope.of_task(wait)), None)
+        found = next(of_call(wait.kwargs, tasks, awaited.Scope(**wait.wait_scope)), None)
         if (found and found.message) != messages.get(wait.id):
             changed[wait.id] = found
     if not changed:

@@ -16,6 +16,11 @@ from app import db, json_values
 from app.access.actors import Actor
 from app.enums import TaskState
 from app.messages import MAX_TIMEOUT, SYSTEM_PREFIX, UPSTREAM_WAIT
+from app.pipelines.rows import (
+    Labelled,
+    Scoped,
+    TaskRow,
+)
 from app.schemas.fields import Seconds
 from punctual import chain_order, schedule_types
 
@@ -27,7 +32,7 @@ INVALID_AHEAD = "The time to look ahead must be a duration from 0 to a day, such
 
 _AHEAD = Seconds(0, MAX_TIMEOUT.total_seconds(), allow_none=True)
 
-Ask = Callable[[Callable[[Session], Sequence[Any]]], Iterable[Sequence[Any]]]
+Ask = Callable[[Callable[[Session], Sequence[TaskRow]]], Iterable[Sequence[TaskRow]]]
 """Returns the rows of a query in each shard."""
 
 
@@ -42,11 +47,11 @@ class Scope(NamedTuple):
         return cls(actor.queues, dict(actor.labels)) if actor else cls(None, {})
 
     @classmethod
-    def of_task(cls, task: Any) -> Self:
+    def of_task(cls, task: Scoped) -> Self:
         """If an earlier release has saved the task, permit only the tasks that all its readers can read."""
         return cls(**task.wait_scope) if task.wait_scope else cls([task.queue], task.labels)
 
-    def includes(self, task: Any) -> bool:
+    def includes(self, task: Labelled) -> bool:
         return (self.queues is None or task.queue in self.queues) and self.labels.items() <= task.labels.items()
 
 
@@ -54,40 +59,42 @@ class Scope(NamedTuple):
 class Tasks:
     """Rows of named tasks, and of all tasks before them in their chains."""
 
-    by_key: Mapping[str, Any]
-    by_id: Mapping[UUID, Any]
+    by_key: Mapping[str, TaskRow]
+    by_id: Mapping[UUID, TaskRow]
 
-    def get(self, key: str, scope: Scope) -> Any | None:
+    def get(self, key: str, scope: Scope) -> TaskRow | None:
         task = self.by_key.get(key)
         return task if task and scope.includes(task) else None
 
-    def chain_of(self, task: Any) -> Iterator[Any]:
+    def chain_of(self, task: TaskRow) -> Iterator[TaskRow]:
         """Yield a task and the known tasks before it, nearest first."""
         seen = set()  # the restore of one shard may leave a cycle
-        while task is not None and task.id not in seen:
+        while task.id not in seen:
             yield task
             seen.add(task.id)
-            task = self.by_id.get(task.predecessor_id)
+            if task.predecessor_id is None or task.predecessor_id not in self.by_id:
+                return
+            task = self.by_id[task.predecessor_id]
 
-    def first_of(self, task: Any) -> Any:
+    def first_of(self, task: TaskRow) -> TaskRow:
         """Return the earliest known task of a chain. In or behind a cycle, return the task itself."""
         return self._firsts.get(task.predecessor_id, task)
 
     @cached_property
-    def _firsts(self) -> dict[UUID, Any]:
-        firsts: dict[UUID, Any] = {}
+    def _firsts(self) -> dict[UUID | None, TaskRow]:
+        firsts: dict[UUID | None, TaskRow] = {}
         for task_id in chain_order.predecessors_first({task.id: task.predecessor_id for task in self.by_id.values()}):
             task = self.by_id[task_id]
             firsts[task_id] = firsts.get(task.predecessor_id, task)
         return firsts
 
-    def has_ended(self, task: Any) -> bool:
+    def has_ended(self, task: TaskRow) -> bool:
         """Return whether a recurring task gets no further runs. The success of a one-time task counts for ever."""
         first = self.first_of(task)
         return TaskState.COMPLETED in {task.state, first.state} and not runs_once(first)
 
 
-def runs_once(task: Any) -> bool:
+def runs_once(task: TaskRow) -> bool:
     return schedule_types.of(task.schedule).is_one_time
 
 
@@ -119,7 +126,7 @@ def unknown(key: str) -> str:
 
 def find(ask: Ask, keys: Collection[str], *, with_chains: bool = True) -> Tasks:
     """Find tasks by name or ID. A name refers to the active or paused task, or else to the newest completed one."""
-    by_id: dict[UUID, Any] = {}
+    by_id: dict[UUID, TaskRow] = {}
     ids = json_values.parse_ids(keys)
     names, missing, asked = list(keys), set(ids.values()), set[UUID]()
     while names or missing:  # again if a chain continues in another shard
@@ -129,7 +136,7 @@ def find(ask: Ask, keys: Collection[str], *, with_chains: bool = True) -> Tasks:
             break
         asked |= missing
         names = []
-        missing = {row.predecessor_id for row in by_id.values()} - {None, *asked, *by_id}
+        missing = {row.predecessor_id for row in by_id.values() if row.predecessor_id} - {*asked, *by_id}
     ranked = sorted(by_id.values(), key=lambda row: (row.state != TaskState.COMPLETED, row.created_at))
     by_name = {row.name: row for row in ranked}
     by_key = {}
@@ -142,8 +149,8 @@ def find(ask: Ask, keys: Collection[str], *, with_chains: bool = True) -> Tasks:
 
 def find_needed(ask: Ask, keys: set[str], rounds: float = math.inf, *, with_chains: bool = True) -> Tasks:
     """Find tasks and all tasks that they need. Each round follows one level of waits."""
-    by_key: dict[str, Any] = {}
-    by_id: dict[UUID, Any] = {}
+    by_key: dict[str, TaskRow] = {}
+    by_id: dict[UUID, TaskRow] = {}
     asked: set[str] = set()
     while keys and rounds > 0:
         level = find(ask, keys, with_chains=with_chains)
@@ -155,7 +162,7 @@ def find_needed(ask: Ask, keys: set[str], rounds: float = math.inf, *, with_chai
     return Tasks(by_key, by_id)
 
 
-def _read(names: list[str], ids: Collection[UUID], session: Session, *, with_chains: bool) -> Sequence[Any]:
+def _read(names: list[str], ids: Collection[UUID], session: Session, *, with_chains: bool) -> Sequence[TaskRow]:
     return db.execute(session, _TASKS, {"names": names, "ids": list(ids), "with_chains": with_chains}).all()
 
 

@@ -6,15 +6,18 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
-
-from sqlalchemy import text
 
 from app import schedules
 from app.dispatch.planning import MICROSECOND
 from app.enums import IN_USE, TaskState
 from app.pipelines import reading, times
+from app.pipelines.rows import (
+    ChangeRow,
+    TaskRow,
+    Timed,
+)
 from app.runs import retention
 from app.schedules import timezones
 from app.schedules.calendars import working_days
@@ -36,8 +39,8 @@ class Column(NamedTuple):
 class History(NamedTuple):
     """The changes of a task's schedule and state, newest first."""
 
-    task: Any
-    changes: Sequence[Any] = ()
+    task: TaskRow
+    changes: Sequence[ChangeRow] = ()
 
     @property
     def moved_at(self) -> datetime | None:
@@ -47,17 +50,17 @@ class History(NamedTuple):
     @property
     def scheduled_since(self) -> datetime:
         """The time before which its slots are unknown."""
-        since: datetime = self.moved_at or self.task.created_at
+        since = self.moved_at or self.task.created_at
         if self.task.calendar_days:
             return max(since, working_days.decode(self.task.calendar_days).changed_at)
         return since
 
     def state_at(self, time: datetime) -> str:
         later = [change.state for change in self.changes if change.state and change.at > time]
-        return str(later[-1] if later else self.task.state)
+        return later[-1] if later else self.task.state
 
 
-def read_histories(ask: reading.AskShard, tasks: Collection[Any]) -> dict[UUID, History]:
+def read_histories(ask: reading.AskShard, tasks: Collection[TaskRow]) -> dict[UUID, History]:
     questions = {task.id: (task.id, task.created_at, MAX_ENTRIES) for task in tasks}
     changes = reading.read_each(ask, _CHANGES, questions.values())
     return {task.id: History(task, changes[questions[task.id]]) for task in tasks}
@@ -88,7 +91,7 @@ def find(ask: reading.AskShard, history: History, now: datetime, until: datetime
     return found[: len(past) + len(following[:1])]
 
 
-def _end_of(task: Any, start: datetime) -> datetime:
+def _end_of(task: TaskRow, start: datetime) -> datetime:
     """Return the end of a period. It ends even if its task has ended, because later waits do not accept it."""
     with suppress(*times.SCHEDULE_ERRORS):
         if times.has_series(task):
@@ -105,7 +108,7 @@ def _slots(history: History, now: datetime, until: datetime, count: int) -> tupl
         following = [first, *filter(None, [table.next_after(first)])]
     if task.state == TaskState.COMPLETED:
         until = min(until, task.last_run_at or task.created_at)
-    since = max(history.scheduled_since, retention.runs_kept_since(now, task) or timezones.MIN_TIME)
+    since = max(history.scheduled_since, retention.runs_kept_since(now, task.target) or timezones.MIN_TIME)
     span = timedelta(seconds=count)
     while True:  # a timetable only goes forward
         slots = deque(table.between(max(since, until - span), until), maxlen=count)
@@ -114,7 +117,7 @@ def _slots(history: History, now: datetime, until: datetime, count: int) -> tupl
         span *= 2
 
 
-def timetable(task: Any, now: datetime) -> schedules.Timetable:
+def timetable(task: TaskRow, now: datetime) -> schedules.Timetable:
     """Return the slots of a task within its bounds, without jitter."""
     return replace(times.timetable(task, now), jitter=timedelta(0), starts_at=task.starts_at, ends_at=task.ends_at)
 
@@ -130,7 +133,7 @@ def slot_in(history: History, table: schedules.Timetable | None, column: Column)
     return None
 
 
-_CHANGES = text(f"""
+_CHANGES = reading.Statement[ChangeRow](f"""
     SELECT position, at, before ? 'schedule' AS has_schedule, before ->> 'state' AS state
     FROM {reading.WANTED.format("integer")} (task, created_at, number, position), LATERAL (
         SELECT id, at, before FROM public.audit WHERE subject_id = CAST(task AS text) ORDER BY id DESC LIMIT number
@@ -139,7 +142,7 @@ _CHANGES = text(f"""
     ORDER BY entry.id DESC
 """)  # noqa: S608 - constants
 
-_RUNS = text(f"""
+_RUNS = reading.Statement[Timed](f"""
     SELECT position, run.* FROM {reading.WANTED.format("integer")} (task, until, number, position), LATERAL (
         SELECT scheduled_for, planned_for FROM public.runs WHERE task_id = task AND scheduled_for <= until
         ORDER BY scheduled_for DESC LIMIT number

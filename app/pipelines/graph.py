@@ -3,7 +3,7 @@
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Self
+from typing import Self
 from uuid import UUID
 
 from sqlalchemy import text
@@ -16,6 +16,11 @@ from app.messages import UPSTREAM_WAIT
 from app.models.base import SYSTEM_TARGET
 from app.pipelines import awaited, reading
 from app.pipelines.awaited import Scope
+from app.pipelines.rows import (
+    LaterRow,
+    TaskRow,
+    WaitRow,
+)
 
 MAX_LATER = 500
 """Tasks that are found after the given ones."""
@@ -30,7 +35,7 @@ class Graph:
     def __init__(self, tasks: awaited.Tasks, scope: Scope) -> None:
         self.tasks = tasks
         self.scope = scope
-        self._next: dict[UUID, list[Any]] = defaultdict(list)
+        self._next: dict[UUID, list[TaskRow]] = defaultdict(list)
         self._visible = awaited.Tasks({}, {task.id: task for task in tasks.by_id.values() if scope.includes(task)})
         for task in sorted(self._visible.by_id.values(), key=lambda task: task.name):
             for needed in self.needs(task):
@@ -52,47 +57,47 @@ class Graph:
     def is_restricted(self) -> bool:
         return self.scope.queues is not None or bool(self.scope.labels)
 
-    def get(self, task_id: UUID | None) -> Any | None:
+    def get(self, task_id: UUID | None) -> TaskRow | None:
         return self._visible.by_id.get(task_id) if task_id else None
 
-    def upstream(self, task: Any) -> Any | None:
+    def upstream(self, task: TaskRow) -> TaskRow | None:
         return self.get(task.predecessor_id)
 
-    def inputs(self, task: Any) -> list[Any]:
+    def inputs(self, task: TaskRow) -> list[TaskRow]:
         """Return the visible tasks that a wait names. Other tasks have none."""
         return _unique(each for each in self.named(task).values() if each and self.scope.includes(each))
 
-    def named(self, task: Any) -> dict[str, Any | None]:
+    def named(self, task: TaskRow) -> dict[str, TaskRow | None]:
         """Return the task that a wait finds for each of its names and IDs, even if the actor cannot see it."""
         return {key: self.tasks.get(key, Scope.of_task(task)) for key in awaited.keys_of(task.wait_kwargs)}
 
-    def needs(self, task: Any) -> list[Any]:
+    def needs(self, task: TaskRow) -> list[TaskRow]:
         upstream = self.upstream(task)
         return _unique([upstream, *self.inputs(task)] if upstream else self.inputs(task))
 
-    def started_by(self, task: Any) -> list[Any]:
+    def started_by(self, task: TaskRow) -> list[TaskRow]:
         """Return the direct downstream tasks that only a success starts."""
         downstream = [each for each in self._next[task.id] if each.predecessor_id == task.id]
         return [each for each in downstream if each.schedule["on"] == RunState.SUCCEEDED]
 
-    def chain(self, task: Any) -> Iterator[Any]:
+    def chain(self, task: TaskRow) -> Iterator[TaskRow]:
         """Yield a task and the visible tasks before it in its `after` chain, nearest first."""
         return self._visible.chain_of(task)
 
-    def top(self, task: Any) -> Any:
+    def top(self, task: TaskRow) -> TaskRow:
         """Return the last task of `chain`."""
         return self._visible.first_of(task)
 
-    def earlier(self, task: Any) -> list[Any]:
+    def earlier(self, task: TaskRow) -> list[TaskRow]:
         """Return the tasks that a task needs, nearest first."""
         return _search(task, self.needs)[1:]
 
-    def later(self, task: Any, follows: Callable[[Any, Any], bool] = lambda *_: True) -> list[Any]:
+    def later(self, task: TaskRow, follows: Callable[[TaskRow, TaskRow], bool] = lambda *_: True) -> list[TaskRow]:
         """Return the tasks that need a task, nearest first. `follows` chooses the links, by their two ends."""
         return _search(task, lambda each: (other for other in self._next[each.id] if follows(each, other)))[1:]
 
 
-def _search(start: Any, neighbours: Callable[[Any], Iterable[Any]]) -> list[Any]:
+def _search(start: TaskRow, neighbours: Callable[[TaskRow], Iterable[TaskRow]]) -> list[TaskRow]:
     found, remaining = {start.id: start}, deque([start])
     while remaining:
         for task in neighbours(remaining.popleft()):
@@ -102,11 +107,11 @@ def _search(start: Any, neighbours: Callable[[Any], Iterable[Any]]) -> list[Any]
     return list(found.values())
 
 
-def _unique(tasks: Iterable[Any]) -> list[Any]:
+def _unique(tasks: Iterable[TaskRow]) -> list[TaskRow]:
     return list({task.id: task for task in tasks}.values())
 
 
-def find_later(session: Session, task_ids: Collection[UUID], *, for_waits: bool = False) -> dict[UUID, Any]:
+def find_later(session: Session, task_ids: Collection[UUID], *, for_waits: bool = False) -> dict[UUID, LaterRow]:
     """Return the tasks that may come after these, nearest first, whether the actor can see them or not.
 
     A wait may mean another task of the same name, so only a `Graph` proves a link. May raise Unavailable.
@@ -114,7 +119,7 @@ def find_later(session: Session, task_ids: Collection[UUID], *, for_waits: bool 
     """
     session.flush()
     names: dict[UUID, str | None] = dict.fromkeys(task_ids)
-    found: dict[UUID, Any] = {}
+    found: dict[UUID, LaterRow] = {}
     asked: set[tuple[UUID, str | None]] = set()
     for _ in range(MAX_ROUNDS if shards.others() else 1):
         starts = dict(names.items() - asked)
@@ -128,12 +133,12 @@ def find_later(session: Session, task_ids: Collection[UUID], *, for_waits: bool 
     return found
 
 
-def _read_later(starts: dict[UUID, str | None], session: Session, *, needs_waits: bool) -> Sequence[Any]:
+def _read_later(starts: dict[UUID, str | None], session: Session, *, needs_waits: bool) -> Sequence[LaterRow]:
     values = {"ids": list(starts), "names": list(starts.values()), "limit": len(starts) + MAX_LATER}
     return db.execute(session, _LATER, values | {"needs_waits": needs_waits}).all()
 
 
-def find_waits(session: Session) -> Sequence[Any]:
+def find_waits(session: Session) -> Sequence[WaitRow]:
     """Return the active and paused waits of one shard."""
     return session.execute(_ALL_WAITS).all()
 

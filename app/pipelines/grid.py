@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import chain
-from typing import Any
 from uuid import UUID
 
 from sqlalchemy.orm import Session
@@ -20,6 +19,10 @@ from app.pipelines import awaited, columns, periods, reading, results, times, ve
 from app.pipelines.columns import Column
 from app.pipelines.graph import Graph
 from app.pipelines.periods import Period
+from app.pipelines.rows import (
+    RunRow,
+    TaskRow,
+)
 
 PERIODS = 14
 
@@ -34,7 +37,7 @@ class Cell:
 
     time: datetime | None = None
     """The time for which the task runs. None if it is not due in this period."""
-    run: Any = None
+    run: RunRow | None = None
     accepted: list[results.Accepted] = field(default_factory=list)
     """The visible runs that a wait has accepted."""
     is_spared: bool = False
@@ -42,17 +45,17 @@ class Cell:
 
     @property
     def is_done(self) -> bool:
-        return bool(self.run.is_done) if self.run else self.is_spared
+        return self.run.is_done if self.run else self.is_spared
 
     @property
     def state(self) -> str | None:
-        return str(self.run.state) if self.run else None
+        return self.run.state if self.run else None
 
 
-def choose_rows(graph: Graph, viewed: Any) -> tuple[list[Any], list[Any]]:
+def choose_rows(graph: Graph, viewed: TaskRow) -> tuple[list[TaskRow], list[TaskRow]]:
     """Return the tasks to show, each after the tasks that it needs, and the other tasks of the pipeline."""
     earlier = graph.earlier(viewed)
-    later: list[Any] = []
+    later: list[TaskRow] = []
     for task in graph.later(viewed):
         later += [task, *graph.earlier(task)] if task.wait_kwargs and len(later) < MAX_ROWS else [task]
     nearest = MAX_ROWS // 2  # so that neither direction hides the other
@@ -60,7 +63,7 @@ def choose_rows(graph: Graph, viewed: Any) -> tuple[list[Any], list[Any]]:
     remaining = {task.id: task for task in ranked[:MAX_ROWS]}
     rows = []
 
-    def add(task: Any) -> None:
+    def add(task: TaskRow) -> None:
         if remaining.pop(task.id, None):
             for needed in graph.needs(task):
                 add(needed)
@@ -74,7 +77,7 @@ def choose_rows(graph: Graph, viewed: Any) -> tuple[list[Any], list[Any]]:
 class Grid:
     """The cells of some tasks of a graph. Reading them may raise Unavailable."""
 
-    def __init__(self, session: Session, graph: Graph, viewed: Any, rows: Sequence[Any], now: datetime) -> None:
+    def __init__(self, session: Session, graph: Graph, viewed: TaskRow, rows: Sequence[TaskRow], now: datetime) -> None:
         self.graph = graph
         self.viewed = viewed
         self.rows = rows
@@ -104,7 +107,7 @@ class Grid:
             self.cells[task.id] = self._cells_of_chain(task, runs.values(), spans[top_id], slots[top_id])
 
     def _cells_of_chain(
-        self, task: Any, runs: Iterable[Any], spans: Sequence[Column], slots: Sequence[datetime | None]
+        self, task: TaskRow, runs: Iterable[RunRow], spans: Sequence[Column], slots: Sequence[datetime | None]
     ) -> list[Cell]:
         timed = [(self._time_of(task, run), run) for run in runs]
         cells = []
@@ -124,7 +127,7 @@ class Grid:
         """Read the other chains. Each level of nested waits needs its own statements."""
         waits = [task for task in self.rows if task.id in self.cells]
         while waits:
-            readers: dict[UUID, tuple[Any, Any]] = {}
+            readers: dict[UUID, tuple[TaskRow, TaskRow]] = {}
             seen: set[UUID] = set()
             for wait in waits:
                 for named in self.graph.inputs(wait):
@@ -137,13 +140,13 @@ class Grid:
             self._read_level(readers.values())
             waits = [task for task, _ in readers.values() if task.wait_kwargs]
 
-    def cell(self, task: Any, index: int) -> Cell:
+    def cell(self, task: TaskRow, index: int) -> Cell:
         """Return a cell. It is empty if the task's place in the pipeline is beyond the rows."""
         return self.cells[task.id][index] if task.id in self.cells else Cell()
 
-    def _read_level(self, readers: Iterable[tuple[Any, Any]]) -> None:
+    def _read_level(self, readers: Iterable[tuple[TaskRow, TaskRow]]) -> None:
         wanted: dict[tuple[UUID, int], Period] = {}
-        recorded: dict[tuple[UUID, int], reading.Question] = {}
+        recorded: dict[tuple[UUID, int], tuple[UUID, datetime, datetime]] = {}
         for task, wait in readers:
             self.cells[task.id] = [Cell(cell.time) for cell in self.cells[wait.id]]
             for index, cell in enumerate(self.cells[wait.id]):
@@ -165,12 +168,12 @@ class Grid:
             cell = self.cells[task_id][index] = self._cell(period.task, run, period.at)
             cell.is_spared = verdict.is_ready if verdict else bool(question) and verdicts.is_spared(period.task)
 
-    def _period(self, task: Any, wait: Any, index: int, at: datetime) -> Period:
+    def _period(self, task: TaskRow, wait: TaskRow, index: int, at: datetime) -> Period:
         column, cells = self.columns[index], self.cells[wait.id]
         previous_start = self.columns[index - 1].start if index else column.start - (column.end - column.start)
         previous_end = previous_start
-        if index and cells[index - 1].run:
-            previous_end = cells[index - 1].run.finished_at or previous_end
+        if index and (previous_run := cells[index - 1].run):
+            previous_end = previous_run.finished_at or previous_end
         period = Period(
             tasks=self.graph.tasks,
             task=task,
@@ -188,10 +191,10 @@ class Grid:
             period.end = min(column.end, run.finished_at or column.end) if run else column.end
         return period
 
-    def _history(self, task: Any) -> columns.History:
+    def _history(self, task: TaskRow) -> columns.History:
         return self.histories[self._tops[task.id].id]
 
-    def _spans(self, top: Any) -> list[Column]:
+    def _spans(self, top: TaskRow) -> list[Column]:
         """Return the periods of a chain. They begin earlier if it has a wait that looks ahead to the viewed chain."""
         first_of = self.graph.tasks.first_of
         first = first_of(self.viewed)
@@ -203,7 +206,7 @@ class Grid:
                     return [Column(shifted[start], shifted[end]) for start, end in self.columns]
         return self.columns
 
-    def _slots(self, top: Any, spans: Sequence[Column]) -> list[datetime | None]:
+    def _slots(self, top: TaskRow, spans: Sequence[Column]) -> list[datetime | None]:
         """Return the time at which a chain is due in each period."""
         if top.id == self._tops[self.viewed.id].id:
             return [column.start for column in self.columns]
@@ -212,10 +215,10 @@ class Grid:
             table = columns.timetable(top, self.now) if times.has_series(top) else None
         return [columns.slot_in(self.histories[top.id], table, span) for span in spans]
 
-    def _time_of(self, task: Any, run: Any) -> datetime:
+    def _time_of(self, task: TaskRow, run: RunRow) -> datetime:
         return times.time_of(run, self.graph.tasks.first_of(task) if times.is_repeat(run) else None)
 
-    def _cell(self, task: Any, run: Any, time: datetime | None) -> Cell:
+    def _cell(self, task: TaskRow, run: RunRow | None, time: datetime | None) -> Cell:
         if run is None:
             return Cell(time)
         accepted = results.load(run.wait_result) if run.state == RunState.SUCCEEDED else []
@@ -224,11 +227,11 @@ class Grid:
         return Cell(self._time_of(task, run), run, accepted)
 
 
-def _is_trial(run: Any) -> bool:
-    return bool(run.has_arguments) and not times.is_repeat(run)
+def _is_trial(run: RunRow) -> bool:
+    return run.has_arguments and not times.is_repeat(run)
 
 
-def _choose(runs: Sequence[Any]) -> Any | None:
+def _choose(runs: Sequence[RunRow]) -> RunRow | None:
     """Return the last scheduled run of a period. A manual run or a repeat replaces it unless it has succeeded."""
     scheduled = [run for run in runs if not times.is_manual(run.scheduled_for)]
     last = max(scheduled, key=lambda run: run.scheduled_for, default=None)

@@ -8,10 +8,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import Any
 
 from app.enums import Catchup, Reason, RunState, Trigger
 from app.pipelines import awaited, times
+from app.pipelines.rows import (
+    RunRow,
+    TaskRow,
+)
 from app.schedules import timezones
 
 RECORDING_DELAY = timedelta(minutes=1)
@@ -23,8 +26,8 @@ class Period:
     """The part of an awaited task's schedule that a wait looks at. Creating it may raise `times.SCHEDULE_ERRORS`."""
 
     tasks: awaited.Tasks
-    task: Any
-    own: Any | None
+    task: TaskRow
+    own: TaskRow | None
     """The first task of the wait's chain. None if the wait was deleted."""
     ahead: timedelta | None
     wait_time: datetime
@@ -39,7 +42,7 @@ class Period:
     """Whether one manual run has started both the wait and this task. Its slot is `at`, and earlier runs are old."""
     earliest: datetime | None = None
     """Set for a past period if the schedule has changed since. The last run after this time then counts."""
-    first: Any = field(init=False)
+    first: TaskRow = field(init=False)
     """The first task of the awaited chain."""
     at: datetime = field(init=False)
     """See `times.looks_at`."""
@@ -83,13 +86,13 @@ class Period:
         return self.at if is_distant and awaited.runs_once(self.first) else self.due_by
 
     @cached_property
-    def chain(self) -> list[Any]:
+    def chain(self) -> list[TaskRow]:
         """The task and the tasks before it, nearest first."""
         return list(self.tasks.chain_of(self.task))
 
-    def includes(self, run: Any) -> bool:
+    def includes(self, run: RunRow) -> bool:
         """Return whether no further slot was due for the wait after this run."""
-        slot: datetime = run.scheduled_for
+        slot = run.scheduled_for
         if self.earliest:
             return self.earliest < slot < self.end
         if self.gap:
@@ -100,11 +103,11 @@ class Period:
             return following > self.due_by and slot < self.end
         return slot >= self.previous_end or self.at <= slot < self.opened_at or awaited.runs_once(self.first)
 
-    def choose(self, runs: Sequence[Any]) -> list[Any]:
+    def choose(self, runs: Sequence[RunRow]) -> list[RunRow]:
         """Return those runs of the first task that count. `runs` are the nearest ones, by slot."""
         return _with_repeats(self._choose_originals(runs), runs)
 
-    def _choose_originals(self, runs: Sequence[Any]) -> list[Any]:
+    def _choose_originals(self, runs: Sequence[RunRow]) -> list[RunRow]:
         manual = [run for run in runs if self._is_repair(run)]
         if self.shares_start:
             return [run for run in manual if run.scheduled_for >= self.at]
@@ -116,18 +119,18 @@ class Period:
         later = [run for run in scheduled if run.scheduled_for > self.due_by]
         return [run for run in later if run.missed or (self.gap and self.includes(run))] + manual
 
-    def choose_downstream(self, first_runs: Sequence[Any], runs: Sequence[Any]) -> list[Any]:
+    def choose_downstream(self, first_runs: Sequence[RunRow], runs: Sequence[RunRow]) -> list[RunRow]:
         """Return those runs of the awaited task that count, given the chosen runs of the first task."""
         slots = {run.scheduled_for for run in first_runs}
         if self.shares_start:
             slots.add(self.at)
         return _with_repeats([run for run in runs if run.scheduled_for in slots or self._is_repair(run)], runs)
 
-    def _is_repair(self, run: Any) -> bool:
+    def _is_repair(self, run: RunRow) -> bool:
         return run.trigger == Trigger.MANUAL and not run.planned_for and self.includes(run)
 
 
-def _overlapped(due: Any, runs: Sequence[Any]) -> list[Any]:
+def _overlapped(due: RunRow, runs: Sequence[RunRow]) -> list[RunRow]:
     """Return the runs for which a slot was skipped, without those that had ended, such as yesterday's."""
     if due.reason != Reason.OVERLAP:
         return []
@@ -135,16 +138,16 @@ def _overlapped(due: Any, runs: Sequence[Any]) -> list[Any]:
     return [run for run in earlier if _was_open(run, due.scheduled_for - RECORDING_DELAY)]
 
 
-def _was_open(run: Any, time: datetime) -> bool:
+def _was_open(run: RunRow, time: datetime) -> bool:
     return run.finished_at is None or run.finished_at > time
 
 
-def _with_repeats(chosen: Sequence[Any], runs: Sequence[Any]) -> list[Any]:
+def _with_repeats(chosen: Sequence[RunRow], runs: Sequence[RunRow]) -> list[RunRow]:
     """Add the retries with other arguments of the chosen runs. They count whenever they were started."""
     times = {run.planned_for or run.scheduled_for for run in chosen}
     return [*chosen, *(run for run in runs if run.trigger == Trigger.MANUAL and run.planned_for in times)]
 
 
-def decisive(runs: Sequence[Any]) -> Any | None:
+def decisive(runs: Sequence[RunRow]) -> RunRow | None:
     """Return the latest success among the runs that count, or else the latest with nothing to do, or the latest."""
     return max(runs, key=lambda run: (run.state == RunState.SUCCEEDED, run.is_done, run.scheduled_for), default=None)

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, Generic, TypeVar
 from uuid import UUID
 
 from sqlalchemy import TextClause, text
@@ -14,6 +14,10 @@ from app import db, shards
 from app.db import run_conditions
 from app.messages import UPSTREAM_WAIT
 from app.models import IS_REPEAT
+from app.pipelines.rows import (
+    RunRow,
+    UnfinishedRow,
+)
 from app.shards import availability, sessions
 
 MAX_REPAIRS = 10
@@ -24,8 +28,18 @@ Query = Callable[[Session], Sequence[Any]]
 AskShard = Callable[[int, Query], Sequence[Any] | None]
 """Returns the rows of a query in a shard, or None to leave that shard out."""
 
-Question = tuple[UUID, datetime, Any]
+Question = tuple[UUID, datetime, datetime | UUID | int]
 """A task and the two values that a statement needs for it."""
+
+
+Row = TypeVar("Row")
+
+
+class Statement(Generic[Row]):
+    """A statement for `read_each`, with the type of its rows."""
+
+    def __init__(self, sql: str) -> None:
+        self.text = text(sql)
 
 
 def ask_shard(session: Session, shard: int, query: Query) -> Sequence[Any]:
@@ -40,14 +54,14 @@ def ask_each(session: Session, query: Query) -> list[Sequence[Any]]:
     return [ask_shard(session, shard, query) for shard in (shards.current(), *shards.others())]
 
 
-def read_each(ask: AskShard, statement: TextClause, questions: Collection[Question]) -> dict[Question, list[Any]]:
+def read_each(ask: AskShard, statement: Statement[Row], questions: Collection[Question]) -> dict[Question, list[Row]]:
     """Return the rows for each question, except those of a shard that is left out."""
     by_shard = defaultdict(list)
     for question in questions:
         by_shard[shards.of_task(question[0])].append(question)
-    answers: dict[Question, list[Any]] = {}
+    answers: dict[Question, list[Row]] = {}
     for shard, own in by_shard.items():
-        rows = ask(shard, partial(_execute, statement, own))
+        rows = ask(shard, partial(_execute, statement.text, own))
         if rows is None:
             continue
         answers |= {question: [] for question in own}
@@ -56,7 +70,7 @@ def read_each(ask: AskShard, statement: TextClause, questions: Collection[Questi
     return answers
 
 
-def _execute(statement: TextClause, questions: Sequence[Any], session: Session) -> Sequence[Any]:
+def _execute(statement: TextClause, questions: Sequence[Question], session: Session) -> Sequence[Any]:
     ids, times, others = map(list, zip(*questions, strict=True))
     return db.execute(session, statement, {"ids": ids, "times": times, "others": others}).all()
 
@@ -76,7 +90,7 @@ _DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
 _REPEATS = f"{_ALL_OF_TASK} AND {IS_REPEAT} AND scheduled_for > {{since}}"
 
 # The latest due run, the run that it may have overlapped, the next run, and the manual runs and repeats since then.
-NEAREST_RUNS = text(f"""
+NEAREST_RUNS = Statement[RunRow](f"""
     SELECT position, run.* FROM {WANTED.format("timestamptz")} (task, due_by, until, position), LATERAL (
         WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1),
         overlapped AS (
@@ -110,8 +124,8 @@ _BETWEEN = f"""
 """  # noqa: S608 - constants
 
 # A run with its own arguments counts only if it has started the wait, or repeats a run that counts.
-RUNS_BETWEEN = text(_BETWEEN.format(condition="kwargs IS NULL OR scheduled_for = since"))
-ALL_RUNS_BETWEEN = text(_BETWEEN.format(condition="true"))
+RUNS_BETWEEN = Statement[RunRow](_BETWEEN.format(condition="kwargs IS NULL OR scheduled_for = since"))
+ALL_RUNS_BETWEEN = Statement[RunRow](_BETWEEN.format(condition="true"))
 
 # A finished run is on its way to its downstream task until that has a run. One statement sees it in exactly one place.
 # `repaired_at` is the slot of a repeat that has done its work.
@@ -135,10 +149,10 @@ _UNFINISHED = f"""
     ORDER BY scheduled_for
 """  # noqa: S608 - constants
 
-UNFINISHED_LAST_RUN = text(_UNFINISHED.format(choice="ORDER BY scheduled_for DESC LIMIT 1"))
+UNFINISHED_LAST_RUN = Statement[UnfinishedRow](_UNFINISHED.format(choice="ORDER BY scheduled_for DESC LIMIT 1"))
 
 # Of the manual slots, only one counts that is asked for. OFFSET keeps the lookup by task.
-UNFINISHED_RUNS = text(
+UNFINISHED_RUNS = Statement[UnfinishedRow](
     _UNFINISHED.format(
         choice="""
             AND state NOT IN ('succeeded', 'skipped')

@@ -3,15 +3,22 @@
 from datetime import datetime
 from enum import StrEnum
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from app import enums, schedules
 from app.enums import OPEN, RunState, TaskState
 from app.pipelines.grid import Cell, Grid
+from app.pipelines.rows import (
+    TaskRow,
+)
 from app.schedules.policies import START_TOLERANCE
 
-OUTCOMES = {RunState.FAILED: "failed", RunState.SKIPPED: "was skipped", RunState.CANCELLED: "was cancelled"}
+OUTCOMES: dict[str, str] = {
+    RunState.FAILED: "failed",
+    RunState.SKIPPED: "was skipped",
+    RunState.CANCELLED: "was cancelled",
+}
 
 
 class Gap(StrEnum):
@@ -46,7 +53,7 @@ def explain(grid: Grid, index: int) -> dict[UUID, Reason]:
     return found
 
 
-def _of_inputs(grid: Grid, wait: Any, index: int, found: dict[UUID, Reason]) -> str:
+def _of_inputs(grid: Grid, wait: TaskRow, index: int, found: dict[UUID, Reason]) -> str:
     """Return why the first of a wait's tasks has not succeeded. Only those in `found` count."""
     for key, task in grid.graph.named(wait).items():
         if task is None:
@@ -56,7 +63,7 @@ def _of_inputs(grid: Grid, wait: Any, index: int, found: dict[UUID, Reason]) -> 
     return ""
 
 
-def _of_gap(grid: Grid, task: Any, time: datetime | None, index: int, found: dict[UUID, Reason]) -> Reason:
+def _of_gap(grid: Grid, task: TaskRow, time: datetime | None, index: int, found: dict[UUID, Reason]) -> Reason:
     if time is None or not (task.starts_at or time) <= time <= (task.ends_at or time):
         return Reason(Gap.NOT_DUE)
     upstream = grid.graph.upstream(task)
@@ -79,7 +86,7 @@ def _of_gap(grid: Grid, task: Any, time: datetime | None, index: int, found: dic
     return Reason(Gap.PLANNED if due_at + START_TOLERANCE > grid.now else Gap.MISSING)
 
 
-def _of_upstream(task: Any, upstream: Any, before: Cell, its_reason: Reason) -> Reason | None:
+def _of_upstream(task: TaskRow, upstream: TaskRow, before: Cell, its_reason: Reason) -> Reason | None:
     """Return the reason if the upstream task has not started a task, and will not."""
     follows_skip = before.is_done and task.wait_kwargs and task.schedule["on"] != RunState.FAILED
     if follows_skip or before.state in {*OPEN, *schedules.OUTCOMES[task.schedule["on"]]}:
@@ -91,7 +98,7 @@ def _of_upstream(task: Any, upstream: Any, before: Cell, its_reason: Reason) -> 
     return Reason(Gap.MISSING, _blame(upstream, before, its_reason))
 
 
-def _blame(task: Any, cell: Cell, reason: Reason) -> str:
+def _blame(task: TaskRow, cell: Cell, reason: Reason) -> str:
     """Return why a task is not up to date, or an empty string if it is."""
     if cell.is_done:
         return ""

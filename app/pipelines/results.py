@@ -1,6 +1,6 @@
 """The result of a wait: the runs that it has accepted."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -32,6 +32,6 @@ def load(result: Any) -> list[Accepted]:
         return []
 
 
-def _load_run(run: Any) -> Accepted:
+def _load_run(run: Mapping[str, str]) -> Accepted:
     slot = datetime.fromisoformat(run["scheduled_for"])
     return Accepted(UUID(run["task_id"]), run["task_name"], UUID(run["id"]), slot)

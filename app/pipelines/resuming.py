@@ -7,7 +7,6 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
 from uuid import UUID
 
 from sqlalchemy import text
@@ -19,6 +18,11 @@ from app.dispatch.planning import MICROSECOND
 from app.enums import TaskState
 from app.messages import RunReference
 from app.pipelines import awaited, graph, polling, reading, times
+from app.pipelines.rows import (
+    FailedWaitRow,
+    RunRow,
+    TaskRow,
+)
 from app.runs import attempts
 from app.schedules import timezones
 
@@ -38,7 +42,7 @@ def resume_repaired(after: UUID | None) -> tuple[int, UUID | None]:
     return _resume(failed) if failed else 0, failed[-1].task_id if len(failed) == BATCH else None
 
 
-def _resume(failed: Sequence[Any]) -> int:
+def _resume(failed: Sequence[FailedWaitRow]) -> int:
     with db.transaction() as session:
         keys = {key for run in failed for key in (str(run.task_id), *awaited.keys_of(run.wait_kwargs))}
         tasks, now = awaited.find(partial(reading.ask_each, session), keys), db.now(session)
@@ -57,7 +61,7 @@ def _resume(failed: Sequence[Any]) -> int:
         return attempts.resume(session, db.now(session), references)
 
 
-def may_resume(tasks: awaited.Tasks, wait: Any | None, run: Any, now: datetime) -> bool:
+def may_resume(tasks: awaited.Tasks, wait: TaskRow | None, run: RunRow, now: datetime) -> bool:
     """Return whether Punctual would retry a failed run of a wait. It does so once, because a repair lasts."""
     if wait is None or wait.state != TaskState.ACTIVE or run.was_resumed or run.has_arguments:
         return False
@@ -74,7 +78,7 @@ def may_resume(tasks: awaited.Tasks, wait: Any | None, run: Any, now: datetime) 
     return False
 
 
-def _find_restarted(session: Session, tasks: awaited.Tasks, runs: Collection[Any]) -> set[UUID]:
+def _find_restarted(session: Session, tasks: awaited.Tasks, runs: Collection[FailedWaitRow]) -> set[UUID]:
     """Return the waits whose chains have a later slot, or a manual run that is on its way to them."""
     questions = {}
     for run in runs:
@@ -92,12 +96,11 @@ def _find_restarted(session: Session, tasks: awaited.Tasks, runs: Collection[Any
     return restarted
 
 
-def _planned(run: Any) -> datetime:
-    planned: datetime = run.planned_for or run.scheduled_for
-    return planned
+def _planned(run: RunRow) -> datetime:
+    return run.planned_for or run.scheduled_for
 
 
-def _find_continued(session: Session, tasks: awaited.Tasks, runs: Sequence[Any]) -> set[UUID]:
+def _find_continued(session: Session, tasks: awaited.Tasks, runs: Sequence[FailedWaitRow]) -> set[UUID]:
     """Return the waits that have a downstream task with a run in their period."""
     starts = []
     for run in runs:

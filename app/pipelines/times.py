@@ -8,11 +8,14 @@ from collections import deque
 from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import islice, pairwise
-from typing import Any
 
 from app import errors, schedules
 from app.dispatch import planning
 from app.dispatch.planning import MICROSECOND
+from app.pipelines.rows import (
+    TaskRow,
+    Timed,
+)
 from app.schedules import timezones
 from app.schedules.calendars import working_days
 from punctual import schedule_types
@@ -40,44 +43,44 @@ def is_manual(slot: datetime) -> bool:
     return bool(slot.microsecond % 1000)
 
 
-def is_repeat(run: Any) -> bool:
+def is_repeat(run: Timed) -> bool:
     """Return whether a run, or one before it in its chain, repeats a scheduled run with other arguments."""
     return is_manual(run.scheduled_for) and not is_manual(run.planned_for or run.scheduled_for)
 
 
-def time_of(run: Any, own: Any | None) -> datetime:
+def time_of(run: Timed, own: TaskRow | None) -> datetime:
     """Return the time for which a run waits: its slot without jitter, but on the day to which a calendar moved it.
 
     Only a repeat needs `own`.
     """
-    slot: datetime = run.scheduled_for
-    planned: datetime = run.planned_for or slot
+    slot = run.scheduled_for
+    planned = run.planned_for or slot
     if own and is_repeat(run) and (open_slots := timetable(own, planned).open_slots):
         return open_slots.slot_of(planned) or planned
     return planned if is_manual(slot) or timedelta(0) <= slot - planned < MIN_CALENDAR_MOVE else slot
 
 
-def has_slots(task: Any) -> bool:
+def has_slots(task: TaskRow) -> bool:
     return schedule_types.of(task.schedule).has_slots
 
 
-def has_series(task: Any) -> bool:
+def has_series(task: TaskRow) -> bool:
     """Return whether the schedule of a task computes all its slots."""
     return schedule_types.of(task.schedule).slots is schedule_types.Slots.SERIES
 
 
-def recurs(first: Any) -> bool:
+def recurs(first: TaskRow) -> bool:
     """Return whether a chain has recurring slots. It is false if its first task is unknown."""
     schedule_type = schedule_types.of(first.schedule)
     return schedule_type.is_recurring and not schedule_type.has_upstream
 
 
-def gap_from_end(task: Any) -> timedelta | None:
+def gap_from_end(task: TaskRow) -> timedelta | None:
     """Return the interval of a task with `from_end`, whose timetable does not know its slots."""
     return timedelta(seconds=task.schedule["every"]) if schedule_types.of(task.schedule).counts_from_end else None
 
 
-def timetable(task: Any, at: datetime) -> schedules.Timetable:
+def timetable(task: TaskRow, at: datetime) -> schedules.Timetable:
     """Return the slots of a task without its bounds, so that the last success of an ended task does not last."""
     calendar = working_days.decode(task.calendar_days) if task.calendar_days else None
     schedule = schedules.parse(task.schedule, now=at)
@@ -86,7 +89,7 @@ def timetable(task: Any, at: datetime) -> schedules.Timetable:
     )
 
 
-def period_length(own: Any, at: datetime) -> timedelta | None:
+def period_length(own: TaskRow, at: datetime) -> timedelta | None:
     """Return the shortest usual time between two slots, or None if the chain does not recur."""
     if not has_series(own):
         return gap_from_end(own)
@@ -95,22 +98,22 @@ def period_length(own: Any, at: datetime) -> timedelta | None:
     return max(gaps[:2], default=None)  # the shortest may be a day of 23 hours
 
 
-def period_start(own: Any, at: datetime) -> datetime:
+def period_start(own: TaskRow, at: datetime) -> datetime:
     """Return the start of a wait's period. A manual run belongs to the period in which it was started."""
     return _start_by(own, at) if is_manual(at) and has_series(own) else at
 
 
-def period_end(own: Any, at: datetime) -> datetime:
+def period_end(own: TaskRow, at: datetime) -> datetime:
     """Return when the next period of a wait begins."""
     return (_without_jitter(own, at).next_after(at) if has_series(own) else None) or timezones.MAX_TIME
 
 
-def previous_start(own: Any, at: datetime) -> datetime | None:
+def previous_start(own: TaskRow, at: datetime) -> datetime | None:
     """Return the start of a wait's previous period, or None if its schedule has no series."""
     return _start_by(own, period_start(own, at) - MICROSECOND) if has_series(own) else None
 
 
-def _start_by(own: Any, time: datetime) -> datetime:
+def _start_by(own: TaskRow, time: datetime) -> datetime:
     if slot := _last_slot(_without_jitter(own, time), time):
         return slot
     # an interval has no slot before its anchor
@@ -118,7 +121,7 @@ def _start_by(own: Any, time: datetime) -> datetime:
     return end - length * math.ceil((end - time) / length) if length else time
 
 
-def looks_at(first: Any, own: Any, at: datetime, ahead: timedelta | None) -> datetime:
+def looks_at(first: TaskRow, own: TaskRow, at: datetime, ahead: timedelta | None) -> datetime:
     """Return the time at which a wait checks a chain: its own, or that of a slot which is due shortly after it."""
     if first.id == own.id or not has_series(first):
         return at
@@ -141,7 +144,7 @@ def looks_at(first: Any, own: Any, at: datetime, ahead: timedelta | None) -> dat
     return at if is_more_frequent or is_less_frequent else max(at, slot)
 
 
-def wait_before(first: Any, own: Any, ahead: timedelta | None, time: datetime) -> datetime:
+def wait_before(first: TaskRow, own: TaskRow, ahead: timedelta | None, time: datetime) -> datetime:
     """Return the slot of a wait that is due before a time of a chain, but waits for it. Otherwise return the time."""
     if time == timezones.MAX_TIME or not has_series(own):
         return time
@@ -149,7 +152,7 @@ def wait_before(first: Any, own: Any, ahead: timedelta | None, time: datetime) -
     return slot if slot and looks_at(first, own, slot, ahead) >= time else time
 
 
-def _without_jitter(task: Any, at: datetime) -> schedules.Timetable:
+def _without_jitter(task: TaskRow, at: datetime) -> schedules.Timetable:
     return replace(timetable(task, at), jitter=timedelta(0))
 
 

@@ -2,22 +2,26 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, NamedTuple
-
-from sqlalchemy import TextClause
+from typing import NamedTuple
+from uuid import UUID
 
 from app.dispatch.planning import MICROSECOND
 from app.enums import RunState, TaskState
 from app.pipelines import periods, reading
 from app.pipelines.periods import Period
+from app.pipelines.rows import (
+    RunRow,
+    TaskRow,
+    UnfinishedRow,
+)
 from app.schedules import timezones
 
 
 class Verdict(NamedTuple):
     """The run that decides about a period. It may belong to a task before the awaited one."""
 
-    task: Any
-    run: Any | None
+    task: TaskRow
+    run: RunRow | None
     is_earlier: bool = False
     """Whether it is not the last due run, but one whose work that run does not replace."""
 
@@ -33,14 +37,14 @@ class Verdict(NamedTuple):
 class _Check(NamedTuple):
     """A task of an awaited chain, and the question for its unfinished work."""
 
-    task: Any
+    task: TaskRow
     question: reading.Question
     has_skipped: bool = False
     """Whether its own skip stands for all its runs, so that only a result on its way counts."""
 
 
 _Checks = Mapping[Period, Sequence[_Check]]
-_Found = Mapping[reading.Question, Sequence[Any]]
+_Found = Mapping[reading.Question, Sequence[UnfinishedRow]]
 
 
 def judge(ask: reading.AskShard, wanted: Collection[Period]) -> dict[Period, Verdict]:
@@ -57,17 +61,17 @@ def judge(ask: reading.AskShard, wanted: Collection[Period]) -> dict[Period, Ver
     return _check_earlier_runs(ask, _check_last_runs(ask, verdicts))
 
 
-def is_spared(task: Any) -> bool:
+def is_spared(task: TaskRow) -> bool:
     """Return whether a downstream task is up to date without a run, if its upstream task had nothing to do."""
     is_follower = task.predecessor_id is not None and task.schedule["on"] != RunState.FAILED
     return is_follower and task.state == TaskState.ACTIVE and not task.wait_kwargs
 
 
-def _has_begun(period: Period, first_runs: Sequence[Any]) -> bool:
+def _has_begun(period: Period, first_runs: Sequence[RunRow]) -> bool:
     return period.shares_start or any(run.is_done for run in first_runs)
 
 
-def _skippers(period: Period) -> Iterator[Any]:
+def _skippers(period: Period) -> Iterator[TaskRow]:
     """Yield the tasks before the awaited one whose skip would leave it up to date, nearest first."""
     for task, upstream in pairwise(period.chain):
         if not is_spared(task):
@@ -76,10 +80,10 @@ def _skippers(period: Period) -> Iterator[Any]:
 
 
 def _find_nearest(
-    ask: reading.AskShard, first_runs: Mapping[Period, Sequence[Any]], wanted: Mapping[Period, Sequence[Any]]
+    ask: reading.AskShard, first_runs: Mapping[Period, Sequence[RunRow]], wanted: Mapping[Period, Sequence[TaskRow]]
 ) -> dict[Period, Verdict]:
     """Return for each period the first of its given tasks that has a run which counts."""
-    questions: dict[Period, dict[Any, reading.Question]] = {}
+    questions: dict[Period, dict[UUID, reading.Question]] = {}
     for period, tasks in wanted.items():
         slots = [period.at, period.end, *(run.scheduled_for for run in first_runs[period])]
         unread = (task.id for task in tasks if task.id != period.first.id or period.shares_start)
@@ -127,12 +131,12 @@ def _check_earlier_runs(ask: reading.AskShard, verdicts: dict[Period, Verdict]) 
     return verdicts
 
 
-def _from(task: Any, period: Period) -> list[Any]:
+def _from(task: TaskRow, period: Period) -> list[TaskRow]:
     """Return the tasks of a chain from this one to the awaited one."""
     return period.chain[[each.id for each in period.chain].index(task.id) :: -1]
 
 
-def _read(ask: reading.AskShard, statement: TextClause, checks: _Checks) -> _Found:
+def _read(ask: reading.AskShard, statement: reading.Statement[UnfinishedRow], checks: _Checks) -> _Found:
     return reading.read_each(ask, statement, {check.question for own in checks.values() for check in own})
 
 

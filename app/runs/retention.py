@@ -187,12 +187,12 @@ def delete_task_rows(session: Session, now: datetime, cursor: Cursor | None = No
     return int(session.scalar(select(func.delete_task_rows(_array(ids)))) or 0) if ids else 0
 
 
-def runs_kept_since(now: datetime, task: Task) -> datetime | None:
-    """Return the time since which all runs of a task are kept. None means that its runs are kept forever."""
+def runs_kept_since(now: datetime, target: str) -> datetime | None:
+    """Return the time since which all runs of a target are kept. None means that its runs are kept forever."""
     starts = []
     if (age := max_age()) is not None:
         starts.append(now - max(age, MIN_RUN_RETENTION))
-    if task.target.startswith(SYSTEM_PREFIX):
+    if target.startswith(SYSTEM_PREFIX):
         starts.append(now - SYSTEM_RETENTION)
     return max(starts, default=None)
 

@@ -136,7 +136,7 @@ def find_cycles(session: Session, tasks: Mapping[int, Any]) -> dict[int, Any]:
     return problems
 
 
-def _find_later(needed_by: Mapping[UUID, Sequence[UUID]], start: UUID) -> set[UUID]:
+def _find_later(needed_by: Mapping[UUID | None, Sequence[UUID]], start: UUID) -> set[UUID]:
     """Return a task, and the tasks that cannot succeed before it."""
     seen, remaining = {start}, [start]
     while remaining:

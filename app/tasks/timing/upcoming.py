@@ -156,7 +156,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
         raise errors.Invalid(
             errors={"until": [f"This period has more than {MAX_BACKFILL:,} slots. Choose a shorter one."]}
         )
-    oldest_kept = retention.runs_kept_since(now, task)
+    oldest_kept = retention.runs_kept_since(now, task.target)
     if oldest_kept is not None and since < oldest_kept:
         raise errors.Invalid(
             errors={"since": [f"Older runs were deleted. Choose a time after {format_time(oldest_kept)}."]}

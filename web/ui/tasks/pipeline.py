@@ -109,6 +109,7 @@ def _by_column(grid: grids.Grid) -> list[list[ShownCell]]:
 
 def _origin(grid: grids.Grid, cell: grids.Cell, start: datetime, tolerance: timedelta) -> str:
     """Point out a run that is not the plain one of its column."""
+    assert cell.run is not None
     if cell.state == RunState.SKIPPED:
         return str(cell.run.reason or "").replace("_", " ")
     if times.is_manual(cell.run.scheduled_for) and cell.run.scheduled_for != start:
