@@ -16,7 +16,7 @@ REVISION = "0014"
 NEW_NAMES = r"task|run|attempt|scheduled_for(?::[^{}]+)?|secret\.[^{}]+"
 """Placeholders that revision 0014 sent unchanged, and that later releases replace."""
 
-FUNCTION = re.compile(r"^CREATE FUNCTION .*?\$\$;$|^REVOKE .*?;$", re.DOTALL | re.MULTILINE)
+FUNCTION_STATEMENT = re.compile(r"^CREATE FUNCTION .*?\$\$;$|^REVOKE .*?;$", re.DOTALL | re.MULTILINE)
 
 NOTE = (
     "completed tasks, audit entries and revoked keys of this database are kept until you set PUNCTUAL_EXPIRE_HISTORY."
@@ -28,7 +28,8 @@ def upgrade(connection: psycopg.Connection[Any]) -> None:
     """Migrate in the caller's transaction, so that an interruption changes nothing."""
     schema.adopt_revision(connection.execute)
     connection.execute((schema.FOLDER / "0014_to_0100.sql").read_bytes())
-    for statement in FUNCTION.findall((schema.FOLDER / "versions/0100_schema.sql").read_text(encoding="utf-8")):
+    source = (schema.FOLDER / "versions/0100_schema.sql").read_text(encoding="utf-8")
+    for statement in FUNCTION_STATEMENT.findall(source):
         connection.execute(statement)
     connection.execute("INSERT INTO signing_key VALUES (%s)", [secrets.token_bytes(32)])
     placeholder_texts.escape_stored(connection, NEW_NAMES)

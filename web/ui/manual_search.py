@@ -26,7 +26,7 @@ MAX_WORDS = 30
 """Further words of a query are ignored."""
 
 _FENCE_OR_HEADING = re.compile(r"^```.*?^```$|^#+ (?P<heading>[^\n]+)$", re.MULTILINE | re.DOTALL)
-_LINK = re.compile(r"!?\[([^\]]*)\]\([^)]*\)")
+_LINK = re.compile(r"!?\[([^\[\]]*)\]\([^()]*\)")
 _MARKUP = re.compile(r"^```mermaid.*?^```$|```\w*|<!--.*?-->|^\|[-:| ]+$|\*\*|[`|]", re.MULTILINE | re.DOTALL)
 _MATCH = re.compile("\x02(.*?)\x03")
 _LOCK = threading.Lock()
