@@ -9,12 +9,11 @@ from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import completion, meanings, output, param_types, repetitions, times
+from punctual.cli import completion, meanings, output, param_types, parsing, repetitions, times
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean, clean_json
 from punctual.cli.terminal import cells, screen, task_views
 from punctual.errors import Misconfigured
-from punctual.text import blanks
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -145,26 +144,22 @@ AFTER_DASHES = "punctual.after_dashes"
 pass_console = click.make_pass_decorator(Console)
 
 
-class Command(repetitions.Checked):
+class Command(parsing.Command):
     """A command with the option --json, completion of names, and --timezone if it accepts or `shows_times`.
 
-    It rejects blank values, because a variable that is not set must not widen a change. The exceptions are commands
-    with `only_reads`, and the parameters that `may_be_empty` names. `sections` are further headings of the help, each
-    with the names of its options. `examples` are lines for a shell, with which the help ends.
+    `sections` are further headings of the help, each with the names of its options. `examples` are lines for a shell,
+    with which the help ends.
     """
 
     def __init__(
         self,
         *args: Any,
-        only_reads: bool = False,
         shows_times: bool = False,
-        may_be_empty: Collection[str] = (),
         sections: Mapping[str, Collection[str]] | None = None,
         examples: str = "",
         **options: Any,
     ) -> None:
         super().__init__(*args, **options)
-        self.only_reads, self.may_be_empty = only_reads, may_be_empty
         self.sections = sections or {}
         self.examples = examples.strip()
         for param in self.params:
@@ -173,7 +168,7 @@ class Command(repetitions.Checked):
         may_ask = any(isinstance(param.type, param_types.RelativeTime) for param in self.params)
         names = {param.name for param in self.params}
         # a change that accepts --yes must also offer a dry run
-        if may_ask and "yes" not in names and (only_reads or "dry_run" in names):
+        if may_ask and "yes" not in names and (self.only_reads or "dry_run" in names):
             self.params.append(meanings.option())
         if (shows_times or reads_times) and "timezone" not in names:
             self.params.append(times.option())
@@ -181,8 +176,6 @@ class Command(repetitions.Checked):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         typed, _, _ = self.make_parser(ctx).parse_args(list(args))
-        if not self.only_reads and not ctx.resilient_parsing:
-            self._reject_blanks(ctx, typed)
         # click converts the options in their typed order, so a time may come before these flags
         console = ctx.find_object(Console)
         has_flag = typed.get("yes") is True or typed.get("json") is True
@@ -206,24 +199,6 @@ class Command(repetitions.Checked):
         if self.examples:
             with formatter.section("Examples"):
                 formatter.write(textwrap.indent(f"{self.examples}\n", "  "))  # a wrapped line could not be pasted
-
-    def _reject_blanks(self, ctx: click.Context, typed: Mapping[str, Any]) -> None:
-        """Check the values as they were typed, so that neither defaults nor conversions hide a blank one."""
-        message = f"{blanks.RULE} Is a variable not set? Nothing was changed."
-        if ctx.find_root().params.get("url") == "":  # the client would fall back to another server
-            raise click.BadParameter(message, ctx, param_hint="'--url'")
-        for param in self.params:
-            if param.name not in self.may_be_empty and _has_blank(param, typed.get(param.name or "")):
-                raise click.BadParameter(message, ctx, param)
-
-
-def _has_blank(param: click.Parameter, typed: object) -> bool:
-    values = typed if isinstance(typed, list | tuple) else [typed]
-    if param.name == "command":
-        values = values[:1]  # a program may need a blank argument, as in `cut -d " "`
-    is_label = param.type in (param_types.LABEL, param_types.FILTER)
-    is_blank = blanks.has_blank_key if is_label else blanks.is_blank
-    return any(isinstance(value, str) and is_blank(value) for value in values)
 
 
 class Group(repetitions.Checked, click.Group):

@@ -5,9 +5,7 @@ warning shows how to write that.
 """
 
 import copy
-from collections import Counter
 from collections.abc import Sequence
-from itertools import pairwise
 from typing import Any
 
 import click
@@ -100,20 +98,6 @@ def _report(name: str, values: Sequence[object], advice: str | None) -> None:
         _warn(name, len(values), advice)
     elif len(values) > 1:
         _warn(name, len(values))
-
-
-def check_words(words: Sequence[str]) -> None:
-    """Warn of repeated options of a server command. Its parser is in the server, and keeps the last value of each."""
-    counts: Counter[str] = Counter()
-    for word, following in pairwise([*words, "--"]):
-        if word == "--":
-            break
-        flag, equals, _ = word.partition("=")
-        if flag.startswith("--") and (equals or not following.startswith("-")):
-            counts[flag] += 1
-    for flag, count in counts.items():
-        if count > 1:
-            _warn(flag, count)
 
 
 def _warn(name: str, count: int, advice: str | None = None) -> None:

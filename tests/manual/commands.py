@@ -1,10 +1,11 @@
 """The page with all commands and their options."""
 
-import ast
+import importlib
 import inspect
 
 import click
 
+from deploy import launcher
 from manual import markdown
 
 INTRODUCTION = """
@@ -21,20 +22,6 @@ examples, see the [CLI guide](../guides/cli.md).
   `--since 2h` is two hours ago, and `--at 10m` is in ten minutes.
 """
 
-PARSERS = {
-    "backup": "deploy/server/backups/backup.py",
-    "buckets": "deploy/server/commands/buckets.py",
-    "config": "deploy/server/commands/config.py",
-    "doctor": "deploy/server/commands/doctor/command.py",
-    "join": "deploy/server/commands/join.py",
-    "machines": "deploy/server/commands/machines.py",
-    "reload": "deploy/server/commands/reload.py",
-    "restore": "deploy/server/backups/restore.py",
-    "server": "deploy/server/commands/local_server.py",
-    "service": "deploy/server/commands/service.py",
-}
-"""The commands whose arguments the server parses, and the files that declare these."""
-
 REMEDY = "Give it a help text"
 
 
@@ -46,12 +33,11 @@ def page():
 
 def _sections(command, path):
     name = " ".join(path)
+    if not command.add_help_option:  # it passes its arguments to the server's command
+        command = importlib.import_module(launcher.MODULES[path[-1]]).main
     markdown.described(command.help, f"The command {name}", REMEDY)
     is_group = isinstance(command, click.Group)
-    if file := PARSERS.get(name.removeprefix("punctual ")):
-        arguments, rows = _server_parameters(name, file)
-    else:
-        arguments, rows = _click_parameters(name, command)
+    arguments, rows = _parameters(name, command)
     yield f"{'#' * min(max(len(path), 2), 3)} `{name}`"
     yield inspect.cleandoc(command.help).replace("\b\n", "")
     if arguments:
@@ -66,7 +52,7 @@ def _sections(command, path):
             yield from _sections(command.get_command(None, inner), [*path, inner])
 
 
-def _click_parameters(name, command):
+def _parameters(name, command):
     """Return the arguments for the usage line, and a row for each option."""
     arguments, rows = [], []
     for parameter in command.params:
@@ -84,6 +70,8 @@ def _option(option):
         return ", ".join(f"`{word}`" for word in (*option.opts, *option.secondary_opts))
     if option.metavar:
         return f"`{option.opts[0]} {option.metavar}`"
+    if option.type.name == "Path":
+        return f"`{option.opts[0]} PATH`"
     is_number = isinstance(option.type, click.IntRange | click.FloatRange)
     return f"`{option.opts[0]} {'N' if is_number else option.opts[0].lstrip('-').upper()}`"
 
@@ -97,22 +85,3 @@ def _notes(option):
         yield "Can be repeated."
     if option.required:
         yield "Required."
-
-
-def _server_parameters(name, file):
-    """Read the calls of `add_argument`, because the parsers exist only while their commands run."""
-    tree = ast.parse((markdown.ROOT / file).read_text("utf-8"))
-    arguments, rows = [], []
-    for call in ast.walk(tree):
-        if not (isinstance(call, ast.Call) and getattr(call.func, "attr", "") == "add_argument"):
-            continue
-        word = call.args[0].value
-        keywords = {keyword.arg: getattr(keyword.value, "value", None) for keyword in call.keywords}
-        text = markdown.described(keywords.get("help"), f"The option {word} of {name}", REMEDY)
-        if not word.startswith("-"):
-            word = word.upper()
-            arguments.append(f"[{word}]" if "nargs" in keywords else word)
-        elif "action" not in keywords:
-            word += f" {keywords.get('metavar', 'PATH')}"
-        rows.append([f"`{word}`", f"{text[0].upper()}{text[1:]}."])
-    return arguments, rows

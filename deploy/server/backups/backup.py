@@ -3,7 +3,6 @@
 The backup shows one moment, even while Punctual is running. Redis and the broker hold nothing that must be backed up.
 """
 
-import argparse
 import os
 import re
 import subprocess
@@ -15,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import click
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
@@ -27,7 +27,7 @@ from deploy.server.folder import data_folder, settings_file
 from deploy.server.shards.addresses import Addresses
 from deploy.server.stores import embedded_postgres, embedded_stores, postgres_tools
 from deploy.server.stores.database import refuse_foreign
-from deploy.server.supervisor import StartError, data_files, interrupts, report_errors
+from deploy.server.supervisor import StartError, command_line, data_files, interrupts
 from deploy.server.systemd import accounts
 
 FILE_NAME = re.compile(r"punctual-\d{8}T\d{6}Z\.dump")
@@ -248,24 +248,24 @@ def run(name: str, argv: Sequence[str | Path], env: Mapping[str, str] | None = N
         raise StartError(f"{name} failed: {' / '.join(lines[:3]) if lines else f'code {process.returncode}'}")
 
 
-def _run_once(options: argparse.Namespace) -> int:
+def _run_once(data: Path, folder: Path, keep: int | None, every: int | None) -> int:
     """Back up each shard, also if another one fails. Return the exit code."""
     try:
-        with databases(options.data) as addresses:
-            codes = [_back_up_shard(addresses, shard, options) for shard in range(addresses.count)]
+        with databases(data) as addresses:
+            codes = [_back_up_shard(addresses, shard, folder, keep, every) for shard in range(addresses.count)]
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr, flush=True)
         return 1
     return max(codes)
 
 
-def _back_up_shard(addresses: Addresses, shard: int, options: argparse.Namespace) -> int:
+def _back_up_shard(addresses: Addresses, shard: int, folder: Path, keep: int | None, every: int | None) -> int:
     """Make a backup if it is due, and print its path or one line with the error. Return the exit code."""
-    folder = folder_of(options.folder.resolve(), shard)
-    if options.every and not is_due(folder, timedelta(hours=options.every), clock.now()):
+    folder = folder_of(folder.resolve(), shard)
+    if every and not is_due(folder, timedelta(hours=every), clock.now()):
         return 0
     try:
-        _check_and_save(addresses, shard, folder, options.keep)
+        _check_and_save(addresses, shard, folder, keep)
     except (StartError, OSError) as exc:
         subject = f"shard {shard}: " if addresses.count > 1 else ""
         print(f"punctual: {subject}{exc}", file=sys.stderr, flush=True)
@@ -291,32 +291,19 @@ def _sleep(seconds: float) -> None:
         time.sleep(1)
 
 
-@report_errors
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(prog=locations.command("backup"), description="Back up Punctual's tables.")
-    parser.add_argument(
-        "folder",
-        type=locations.path,
-        nargs="?",
-        default=locations.DATA / data_folder.BACKUPS,
-        help="folder for the backups",
-    )
-    parser.add_argument(
-        "--keep", type=locations.count, metavar="N", help="afterwards delete all but the N newest backups"
-    )
-    parser.add_argument(
-        "--data", type=locations.path, default=locations.DATA, help="data folder of the embedded PostgreSQL"
-    )
-    parser.add_argument(
-        "--every", type=locations.count, metavar="HOURS", help="keep running, and make a backup this often"
-    )
-    options = parser.parse_args()
+@click.command(locations.command("backup"), cls=command_line.Command)
+@click.argument("folder", type=Path, default=locations.DATA / data_folder.BACKUPS)
+@click.option("--keep", type=click.IntRange(min=1), metavar="N", help="Afterwards delete all but the N newest backups.")
+@click.option("--data", type=Path, default=locations.DATA, help="Data folder of the embedded PostgreSQL.")
+@click.option(
+    "--every", type=click.IntRange(min=1), metavar="HOURS", help="Keep running, and make a backup this often."
+)
+def main(folder: Path, keep: int | None, data: Path, every: int | None) -> int:
+    """Back up Punctual's tables to a new file in FOLDER. The default folder is .data/backups."""
     interrupts.interrupt_on_signal()
-    if options.every is None:
-        return _run_once(options)
+    if every is None:
+        return _run_once(data, folder, keep, every)
     while True:
-        folders = [options.folder, *options.folder.glob("shard-*/")]
-        if any(is_due(folder, timedelta(hours=options.every), clock.now()) for folder in folders):
-            _run_once(options)
+        if any(is_due(each, timedelta(hours=every), clock.now()) for each in (folder, *folder.glob("shard-*/"))):
+            _run_once(data, folder, keep, every)
         _sleep(CHECK_INTERVAL)

@@ -4,7 +4,6 @@ Changes after the backup are lost, so slots after it are fired again. Redis and 
 and messages, which do no harm: see `PREPARATION`.
 """
 
-import argparse
 import os
 import sys
 import tempfile
@@ -13,6 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import click
 import psycopg
 from psycopg import sql
 
@@ -23,7 +23,7 @@ from deploy.server.backups import backup, dumps, members, overdue
 from deploy.server.folder import data_folder, machine_names, settings_file
 from deploy.server.shards import links, references
 from deploy.server.shards.addresses import Addresses
-from deploy.server.supervisor import StartError, interrupts, report_errors
+from deploy.server.supervisor import StartError, command_line, interrupts
 
 PREPARATION = (
     # Redis may hold entries of a newer version than this database, so each entry is written again. The higher version
@@ -287,27 +287,19 @@ def _ask_to_hold() -> bool:
     return answer.strip().lower() not in {"n", "no"}
 
 
-@report_errors
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(
-        prog=locations.command("restore"), description="Restore a backup into an empty database."
-    )
-    parser.add_argument("backup", type=locations.path, help="a file or folder that `punctual backup` has created")
-    parser.add_argument("--force", action="store_true", help="replace Punctual's data in a database that has some")
-    parser.add_argument(
-        "--hold",
-        action=argparse.BooleanOptionalAction,
-        help="start in maintenance, with the open runs held (default: ask on a terminal, otherwise do not hold)",
-    )
-    parser.add_argument(
-        "--data", type=locations.path, default=locations.DATA, help="data folder of the embedded PostgreSQL"
-    )
-    options = parser.parse_args()
-    hold = options.hold
+@click.command(locations.command("restore"), cls=command_line.Command)
+@click.argument("file", type=Path, metavar="BACKUP")
+@click.option("--force", is_flag=True, help="Replace Punctual's data in a database that has some.")
+@click.option(
+    "--hold/--no-hold",
+    default=None,
+    help="Start in maintenance, with the open runs held. Default: ask on a terminal, otherwise do not hold.",
+)
+@click.option("--data", type=Path, default=locations.DATA, help="Data folder of the embedded PostgreSQL.")
+def main(file: Path, data: Path, *, force: bool, hold: bool | None) -> int:
+    """Restore a backup into an empty database. BACKUP is a file or folder that `punctual backup` has created."""
     if hold is None and not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
         hold = False
     interrupts.interrupt_on_signal()
-    message = _restore_file(options.backup.resolve(), options.data, force=options.force, hold=hold)
-    print(message)
+    print(_restore_file(file.resolve(), data, force=force, hold=hold))
     return 0

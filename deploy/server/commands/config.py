@@ -1,11 +1,12 @@
 """`punctual config` shows and changes the settings in a data folder's `settings.env`."""
 
-import argparse
 import difflib
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
+
+import click
 
 from app import settings
 from app.notifications.transports import channel_urls
@@ -13,7 +14,7 @@ from app.settings import Settings, old_settings, projects
 from deploy.server import locations, supervisor
 from deploy.server.folder import configuration, control, data_folder, hidden_input, settings_file
 from deploy.server.folder.settings_file import Changes
-from deploy.server.supervisor import StartError, report_errors
+from deploy.server.supervisor import StartError, command_line
 from deploy.server.systemd import accounts, invocation
 
 MASK = "********"
@@ -62,8 +63,6 @@ def set_values(data: Path, values: Mapping[str, str]) -> None:
         for warning in channel_urls.warnings(checked.PUNCTUAL_CHANNEL_NAME):
             supervisor.print_event("warning:", warning)
     for name in values:
-        if not settings_file.is_setting(name):
-            supervisor.print_event("note:", f"{name} is not a setting of Punctual. Its processes get it as a variable.")
         if variable := settings_file.overriding_variable(name, os.environ):
             supervisor.print_event("warning:", f"{variable} is also set in this environment, which wins over the file.")
 
@@ -165,31 +164,26 @@ def _assignments(words: Sequence[str]) -> dict[str, str]:
     return values
 
 
-@report_errors
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(prog="punctual config", description="Show or change the settings of a server.")
-    parser.add_argument(
-        "action", choices=("show", "set", "unset"), help="`show` the settings, `set` some, or `unset` some"
-    )
-    parser.add_argument(
-        "settings",
-        nargs="*",
-        default=[],
-        type=locations.word,
-        help="NAME=VALUE to set, or NAME to unset; `set NAME` asks for a secret's value",
-    )
-    parser.add_argument("--data", type=locations.path, default=locations.DATA, help="data folder of `punctual server`")
-    options = parser.parse_intermixed_args()
-    accounts.leave_root(options.data)
-    if options.action == "show" and options.settings:
-        parser.error("show takes no names")
-    if options.action != "show" and not options.settings:
-        parser.error(f"{options.action} needs a setting, such as PUNCTUAL_SHELL")
-    if options.action == "show":
-        show(options.data)
-    elif options.action == "set":
-        set_values(options.data, _assignments(options.settings))
+@click.command("punctual config", cls=command_line.Command)
+@click.argument("action")  # the error of a Choice would repeat the word, which may be NAME=SECRET
+@click.argument("words", nargs=-1, metavar="[SETTINGS]...")
+@click.option("--data", type=Path, default=locations.DATA, help="Data folder of `punctual server`.")
+def main(action: str, words: Sequence[str], data: Path) -> int:
+    """Show or change the settings of the server on this machine.
+
+    ACTION is `show`, `set NAME=VALUE…` or `unset NAME…`. `set NAME` asks for the value of a secret.
+    """
+    if action not in {"show", "set", "unset"}:
+        raise click.UsageError("ACTION must be show, set or unset.")
+    if action == "show" and words:
+        raise click.UsageError("show takes no names.")
+    if action != "show" and not words:
+        raise click.UsageError(f"{action} needs a setting, such as PUNCTUAL_SHELL.")
+    accounts.leave_root(data)
+    if action == "show":
+        show(data)
+    elif action == "set":
+        set_values(data, _assignments(words))
     else:
-        unset(options.data, options.settings)
+        unset(data, words)
     return 0

@@ -1,12 +1,12 @@
 """`punctual join` makes a data folder a machine of another server."""
 
-import argparse
 import os
 import sys
 import tempfile
 import time
 from pathlib import Path
 
+import click
 from pydantic import SecretStr
 
 from app import settings
@@ -16,7 +16,7 @@ from deploy.server.joining import connection, join_file
 from deploy.server.joining.join_file import JoinFile
 from deploy.server.running.reloading import probes
 from deploy.server.stores import embedded_stores
-from deploy.server.supervisor import StartError, data_files
+from deploy.server.supervisor import StartError, command_line, data_files
 from deploy.server.systemd import accounts, invocation
 from punctual.cli import prompts
 
@@ -92,28 +92,23 @@ def _next_steps(file: JoinFile, data: Path) -> str:
     return "\n".join(lines)
 
 
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(prog="punctual join", description="Make this machine a worker of another server.")
-    parser.add_argument(
-        "file", type=locations.word, help="the output of `punctual machines add`; `-` reads standard input"
-    )
-    parser.add_argument("--data", type=locations.path, default=locations.DATA, help="data folder of this machine")
-    parser.add_argument("--yes", action="store_true", help="do not ask if another host is connected under this name")
-    options = parser.parse_args()
+@click.command("punctual join", cls=command_line.Command)
+@click.argument("source", metavar="FILE")
+@click.option("--data", type=Path, default=locations.DATA, help="Data folder of this machine.")
+@click.option("--yes", is_flag=True, help="Do not ask if another host is connected under this name.")
+def main(source: str, data: Path, *, yes: bool) -> int:
+    """Make this machine a worker of another server.
+
+    FILE is the output of `punctual machines add`, and `-` reads standard input.
+    """
     try:
-        if options.file == "-":
-            file = join_file.read(sys.stdin.buffer, "the input")
-        else:
-            file = join_file.read(options.file, options.file)
-        accounts.leave_root(options.data)  # only now, because the file may be private
-        if options.data.is_dir():
-            os.scandir(options.data).close()  # another account's folder would otherwise look empty
-        join(file, options.data.resolve(), yes=options.yes)
-        print(_next_steps(file, options.data))
+        file = join_file.read(sys.stdin.buffer, "the input") if source == "-" else join_file.read(source, source)
+        accounts.leave_root(data)  # only now, because the file may be private
+        if data.is_dir():
+            os.scandir(data).close()  # another account's folder would otherwise look empty
+        join(file, data.resolve(), yes=yes)
+        print(_next_steps(file, data))
     except (StartError, OSError) as exc:
         print(f"punctual: {str(exc).removesuffix('.')}.", file=sys.stderr)
         return 1
-    except KeyboardInterrupt:
-        return 130
     return 0

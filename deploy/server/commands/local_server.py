@@ -3,7 +3,6 @@
 The processes run with the same commands as under any other supervisor. Their output goes to files under `logs`.
 """
 
-import argparse
 import errno
 import http.client
 import io
@@ -16,6 +15,8 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+
+import click
 
 from app.notifications.transports import channel_urls
 from app.settings import without_task_secrets
@@ -36,7 +37,7 @@ from deploy.server.running.reloading import probes
 from deploy.server.running.reloading.takeover import READY_TIMEOUT, Reloader
 from deploy.server.running.serving import Mode
 from deploy.server.stores import database, embedded_stores
-from deploy.server.supervisor import StartError, SupervisedProcess, interrupts
+from deploy.server.supervisor import StartError, SupervisedProcess, command_line, interrupts
 from deploy.server.systemd import accounts, notifications, units
 
 SERVICE_POSTGRESQL = {"shared_buffers": "32MB"}
@@ -231,38 +232,31 @@ def is_ready(address: ServerAddress, report_unavailable: Callable[[str], None] =
     return False
 
 
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(prog=locations.command("server"), description="Run everything on this machine.")
-    parser.add_argument("--data", type=locations.path, default=locations.DATA, help="folder for data and secrets")
-    parser.add_argument("--procfile", type=locations.path, help="the processes to run")
-    parser.add_argument("--yes", action="store_true", help="use sudo without asking if programs are missing")
-    parser.add_argument(
-        "--service",
-        action="store_true",
-        help="run for a service manager: one beat, no Flower, no secrets in the output",
-    )
-    parser.add_argument("--shards", type=int, metavar="N", help="split the embedded database into N, to try shards")
-    parser.add_argument("--watch", action="store_true", help="reload when a task module or the settings change")
-    options = parser.parse_args()
-    if options.watch and options.procfile:
-        parser.error("--watch cannot reload the commands of --procfile")
-    announce = start_report.service_ready if options.service else partial(start_report.ready, options.data)
-    mode = Mode(
-        is_service=options.service, may_fork=options.procfile is None, shards=options.shards, watches=options.watch
-    )
+@click.command(locations.command("server"), cls=command_line.Command)
+@click.option("--data", type=Path, default=locations.DATA, help="Folder for data and secrets.")
+@click.option("--procfile", type=Path, help="The processes to run.")
+@click.option("--yes", is_flag=True, help="Use sudo without asking if programs are missing.")
+@click.option(
+    "--service", is_flag=True, help="Run for a service manager: one beat, no Flower, no secrets in the output."
+)
+@click.option("--shards", type=int, metavar="N", help="Split the embedded database into N, to try shards.")
+@click.option("--watch", is_flag=True, help="Reload when a task module or the settings change.")
+def main(*, data: Path, procfile: Path | None, yes: bool, service: bool, shards: int | None, watch: bool) -> int:
+    """Run the databases and all processes on this machine."""
+    if watch and procfile:
+        raise click.UsageError("--watch cannot reload the commands of --procfile.")
+    announce = start_report.service_ready if service else partial(start_report.ready, data)
+    mode = Mode(is_service=service, may_fork=procfile is None, shards=shards, watches=watch)
     interrupts.interrupt_on_signal()
     try:
-        accounts.leave_root(options.data)
+        accounts.leave_root(data)
         if mode.may_fork:
-            forks.restart_interpreter(options.data)
-        serve(options.data, options.procfile, announce, yes=options.yes, mode=mode)
+            forks.restart_interpreter(data)
+        serve(data, procfile, announce, yes=yes, mode=mode)
     except (StartError, OSError) as exc:  # OSError: another account's folder, or a full disk
         print(f"punctual: {exc}", file=sys.stderr)
         if isinstance(exc, OSError) and exc.errno == errno.ENOSPC:
-            print(
-                f"punctual: free some space on the disk of {options.data.resolve()}, and start again", file=sys.stderr
-            )
+            print(f"punctual: free some space on the disk of {data.resolve()}, and start again", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 0

@@ -1,6 +1,5 @@
 """`punctual machines` lists, adds and removes the machines of the server in a data folder."""
 
-import argparse
 import io
 import os
 import secrets
@@ -10,12 +9,13 @@ import sys
 from contextlib import ExitStack, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 
+import click
 import psycopg
 
 from app import settings
 from app.messages import ASYNC_SUFFIX, DEFAULT_QUEUE
 from app.settings import Settings
-from deploy.server import locations, supervisor
+from deploy.server import supervisor
 from deploy.server.commands import config, machine_list
 from deploy.server.commands import reload as reload_command
 from deploy.server.commands.stored_settings import steps
@@ -24,7 +24,7 @@ from deploy.server.joining import certificates, join_file, ports, register
 from deploy.server.joining.join_file import JoinFile
 from deploy.server.joining.register import Register
 from deploy.server.stores import embedded_postgres, embedded_stores
-from deploy.server.supervisor import StartError, data_files, report_errors
+from deploy.server.supervisor import StartError, command_line, data_files
 from deploy.server.systemd import accounts
 from punctual.cli import prompts
 
@@ -195,57 +195,49 @@ def _protect_output() -> None:
             os.fchmod(sys.stdout.fileno(), 0o600)
 
 
-def _run(options: argparse.Namespace) -> None:
-    data = (options.data or reload_command.default_data()).resolve()
-    if options.action == "add":
+def _run(action: str, name: str, address: str | None, data: Path, *, yes: bool, as_json: bool) -> None:
+    if action == "add":
         _protect_output()  # first, because root's file cannot be changed afterwards
     accounts.leave_root(data)
     if not data.is_dir():
         raise StartError(f"there is no data folder {data}. Run this in the server's folder, or name it with --data")
     os.scandir(data).close()  # another account's folder would otherwise look as if it had no machines
     data_folder.require_server(data, "`punctual machines`")
-    if options.action == "add":
-        address = machine_names.parse_address(options.address) if options.address else None
-        print(add(data, options.name, address).render(), end="", flush=True)
-    elif options.action == "remove":
-        remove(data, options.name, yes=options.yes)
+    if action == "add":
+        address = machine_names.parse_address(address) if address else None
+        print(add(data, name, address).render(), end="", flush=True)
+    elif action == "remove":
+        remove(data, name, yes=yes)
     else:
-        machine_list.show(data, as_json=options.json)
+        machine_list.show(data, as_json=as_json)
 
 
-@report_errors
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(prog="punctual machines", description="List, add or remove joined machines.")
-    parser.add_argument(
-        "action",
-        nargs="?",
-        default="list",
-        choices=("list", "add", "remove"),
-        help="`list` the machines (default), `add` one and print its join file, or `remove` one",
-    )
-    parser.add_argument("name", nargs="?", type=locations.word, help="name of the machine, and of its queue")
-    parser.add_argument(
-        "--address",
-        type=locations.word,
-        metavar="HOST",
-        help="host name or IP address at which machines reach this server (default: as before)",
-    )
-    parser.add_argument("--yes", action="store_true", help="remove without asking")
-    parser.add_argument("--json", action="store_true", help="print the list as JSON")
-    parser.add_argument("--data", type=locations.path, help="data folder (default: .data, or that of the service)")
-    options = parser.parse_intermixed_args()
-    if (options.action == "list") != (options.name is None):
-        parser.error("add and remove need the name of a machine, and list takes none")
-    if options.address and options.action != "add":
-        parser.error("--address belongs to add")
+@click.command("punctual machines", cls=command_line.Command)
+@click.argument("action", type=click.Choice(["list", "add", "remove"]), default="list", metavar="[ACTION]")
+@click.argument("name", default="")
+@click.option(
+    "--address", metavar="HOST", help="Host name or IP address at which machines reach this server. Default: as before."
+)
+@click.option("--yes", is_flag=True, help="Remove without asking.")
+@click.option("--json", "as_json", is_flag=True, help="Print the list as JSON.")
+@click.option("--data", type=Path, help="Data folder. Default: .data, or that of the service.")
+def main(action: str, name: str, address: str | None, data: Path | None, **flags: bool) -> int:
+    """List, add or remove the machines of this server.
+
+    ACTION is `list` (the default), `add`, which prints the join file, or `remove`. NAME is the name of the machine, and
+    of its queue.
+    """
+    if (action == "list") == bool(name):
+        raise click.UsageError("add and remove need the name of a machine, and list takes none.")
+    if address and action != "add":
+        raise click.UsageError("--address belongs to add.")
     try:
-        _run(options)
+        _run(action, name, address, (data or reload_command.default_data()).resolve(), **flags)
     except PermissionError as exc:
         print(f"punctual: this account cannot use {exc.filename}. Run this as its owner, or with sudo", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        if options.action != "list":
+        if action != "list":
             print("punctual: interrupted. The change may be incomplete, so repeat the command", file=sys.stderr)
-        return 130
+        raise
     return 0

@@ -1,13 +1,14 @@
 """`punctual service install` and `uninstall`."""
 
-import argparse
 import os
 import shlex
 import subprocess
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
+import click
 from pydantic import SecretStr
 
 from app import settings
@@ -16,15 +17,16 @@ from deploy.server.backups import backup
 from deploy.server.folder import data_folder, settings_file
 from deploy.server.joining import connection, join_file
 from deploy.server.stores import database, embedded_postgres, embedded_stores, packages
-from deploy.server.supervisor import StartError, data_files, report_errors
+from deploy.server.supervisor import StartError, command_line, data_files
 from deploy.server.systemd import accounts, units
 
 SYSTEMD = Path("/run/systemd/system")
 """The folder that exists if systemd has booted the machine."""
 
 DEFAULT_PORT = 8000
-MAX_PORT = 65535
-FIRST_UNPRIVILEGED_PORT = 1024
+PORTS = click.IntRange(1024, 65535)
+"""The ports that need no privileges."""
+
 DEFAULT_KEEP = 14
 
 START = (
@@ -71,23 +73,25 @@ Then run:
 """
 
 
-def install(options: argparse.Namespace) -> None:
+def install(data: Path, user: str | None, port: int | None, keep: int | None, *, dry_run: bool) -> None:
     """Write the units and start them. All checks come before the first change. May raise StartError."""
-    if not options.dry_run:
+    if not dry_run:
         _require_systemd("install")
-    service = _plan(options)
+    service = _plan(data, user, keep)
     if data_folder.is_joined(service.data):
-        _install_machine(service, options)
+        if port or keep:
+            supervisor.print_event("note:", "--port and --keep have no effect on a joined machine.")
+        _install_machine(service, dry_run=dry_run)
         return
     data, user = service.data, service.user
     stored = settings_file.read(data)
-    port = options.port or _stored_port(stored)
+    port = port or _stored_port(stored)
     if not units.installed():  # afterwards tasks can edit the settings, so only the service's account may use them
         database.refuse_foreign(stored, data)
     _warn_of_environment(stored)
     files = _render(service)
     preparation = _preparation(service, stored)
-    if options.dry_run:
+    if dry_run:
         print(*(f"# {path}\n{text}" for path, text in files.items()), sep="\n")
         print(f"# {settings_file.path(data)} gets this line\nPORT={port}\n")
         print("# Commands", *map(shlex.join, [*preparation, *START]), sep="\n")
@@ -117,18 +121,16 @@ def _mark_empty_backup(data: Path, earlier: Collection[Path]) -> None:
             path.rename(folder / backup.EMPTY_NAME)
 
 
-def _install_machine(service: units.Service, options: argparse.Namespace) -> None:
+def _install_machine(service: units.Service, *, dry_run: bool) -> None:
     """Install the service of a joined machine, which has no databases, no port and no backups."""
     data, user = service.data, service.user
-    if options.port or options.keep:
-        supervisor.print_event("note:", "--port and --keep have no effect on a joined machine.")
     file = join_file.load(data)
     _warn_of_environment(settings_file.read(data))
     files = units.render(service)
     preparation: list[Sequence[str]] = [] if accounts.find(user) else [accounts.CREATE]
     if accounts.is_new_machine(data):
         preparation.append(("chown", "-R", f"{user}:", str(data)))
-    if options.dry_run:
+    if dry_run:
         print(*(f"# {path}\n{text}" for path, text in files.items()), sep="\n")
         print("# Commands", *map(shlex.join, [*preparation, *START_MACHINE]), sep="\n")
         return
@@ -150,18 +152,18 @@ def _write_units(files: Mapping[Path, str]) -> None:
         print(f"  wrote {path}", flush=True)
 
 
-def _plan(options: argparse.Namespace) -> units.Service:
+def _plan(data: Path, user: str | None, keep: int | None) -> units.Service:
     """Return the service to install. A repeated installation keeps the folder and the number of backups."""
-    data, present = options.data.resolve(), units.installed()
+    data, present = data.resolve(), units.installed()
     if foreign := units.foreign_files():
         raise StartError(f"{foreign[0]} was not written by this command. Nothing was changed. Move it away first")
     if present and present.data != data:
         raise StartError(
             f"the service uses the data folder {present.data}. Name it with --data, or run `punctual service uninstall`"
         )
-    folder, keep = (present.folder, present.keep) if present else (Path.cwd(), DEFAULT_KEEP)
-    user = accounts.choose(options.user, data, folder)
-    return units.Service(user=user, folder=folder, data=data, keep=options.keep or keep)
+    folder, earlier_keep = (present.folder, present.keep) if present else (Path.cwd(), DEFAULT_KEEP)
+    user = accounts.choose(user, data, folder)
+    return units.Service(user=user, folder=folder, data=data, keep=keep or earlier_keep)
 
 
 def _preparation(service: units.Service, stored: Mapping[str, str]) -> list[Sequence[str]]:
@@ -187,9 +189,10 @@ def _require_systemd(action: str) -> None:
 
 def _stored_port(stored: Mapping[str, str]) -> int:
     try:
-        return _port(settings.read_setting("PORT", stored) or str(DEFAULT_PORT))
-    except (ValueError, argparse.ArgumentTypeError) as exc:
-        raise StartError(f"PORT in {data_folder.SETTINGS}: {exc}. Choose another one with --port") from None
+        return int(PORTS(settings.read_setting("PORT", stored) or DEFAULT_PORT))
+    except (ValueError, click.BadParameter) as exc:
+        reason = str(exc).removesuffix(".")
+        raise StartError(f"PORT in {data_folder.SETTINGS}: {reason}. Choose another one with --port") from None
 
 
 def _warn_of_environment(stored: Mapping[str, str]) -> None:
@@ -228,7 +231,7 @@ def _prepare_data(data: Path, user: str, port: int) -> None:
     settings_file.update(data, {"PORT": str(port), "PORT_FILE": None})
 
 
-def uninstall(options: argparse.Namespace) -> None:
+def uninstall(*, dry_run: bool) -> None:
     """Stop the service and remove its units. The data and the account stay. May raise StartError."""
     own = [name for name in reversed(units.NAMES) if units.is_own(units.FOLDER / name)]
     for path in units.foreign_files():
@@ -242,7 +245,7 @@ def uninstall(options: argparse.Namespace) -> None:
         ("rm", *(str(units.FOLDER / name) for name in own)),
         ("systemctl", "daemon-reload"),
     ]
-    if options.dry_run:
+    if dry_run:
         print(*map(shlex.join, commands), sep="\n")
         return
     _require_systemd("uninstall")
@@ -262,35 +265,22 @@ def _run(commands: Sequence[Sequence[str]], remedy: str = "Its output is above")
             raise StartError(f"`{shlex.join(command)}` failed. {remedy}")
 
 
-def _port(text: str) -> int:
-    if not text.isdecimal() or not FIRST_UNPRIVILEGED_PORT <= int(text) <= MAX_PORT:
-        raise argparse.ArgumentTypeError(f"must be a number from {FIRST_UNPRIVILEGED_PORT} to {MAX_PORT}")
-    return int(text)
+@click.command("punctual service", cls=command_line.Command)
+@click.argument("action", type=click.Choice(["install", "uninstall"]), metavar="ACTION")
+@click.option("--dry-run", is_flag=True, help="Print the files and commands, and change nothing.")
+@click.option("--data", type=Path, default=locations.DATA, help="Folder for data and secrets.")
+@click.option("--user", metavar="NAME", help="Account of the service. Default: the folder's owner; for root: punctual.")
+@click.option("--port", type=PORTS, metavar="N", help="Port of the web UI and API. Default: the stored PORT, or 8000.")
+@click.option(
+    "--keep", type=click.IntRange(min=1), metavar="N", help="Number of backups to keep. Default: as before, or 14."
+)
+def main(action: str, *, dry_run: bool, **choices: Any) -> int:
+    """Run the server of the current folder with systemd, and back it up daily.
 
-
-@report_errors
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(
-        prog="punctual service", description="Run the server of the current folder with systemd, and back it up daily."
-    )
-    parser.add_argument(
-        "action", choices=("install", "uninstall"), help="`install`, or `uninstall`, which keeps the data"
-    )
-    parser.add_argument("--dry-run", action="store_true", help="print the files and commands, and change nothing")
-    parser.add_argument("--data", type=locations.path, default=locations.DATA, help="folder for data and secrets")
-    parser.add_argument(
-        "--user",
-        type=locations.word,
-        metavar="NAME",
-        help="account of the service (default: the folder's owner; for root: punctual)",
-    )
-    parser.add_argument(
-        "--port", type=_port, metavar="N", help="port of the web UI and API (default: the stored PORT, or 8000)"
-    )
-    parser.add_argument(
-        "--keep", type=locations.count, metavar="N", help="number of backups to keep (default: as before, or 14)"
-    )
-    options = parser.parse_args()
-    (install if options.action == "install" else uninstall)(options)
+    ACTION is `install`, or `uninstall`, which keeps the data.
+    """
+    if action == "install":
+        install(**choices, dry_run=dry_run)
+    else:
+        uninstall(dry_run=dry_run)
     return 0

@@ -1,11 +1,10 @@
 """`punctual shards status` and `punctual shards split`."""
 
-import argparse
 import sys
 import time
-from collections.abc import Sequence
-from itertools import zip_longest
+from pathlib import Path
 
+import click
 import psycopg
 
 from app.db import connections
@@ -17,7 +16,8 @@ from deploy.server.shards.addresses import Addresses
 from deploy.server.splitting import plan as plans
 from deploy.server.splitting import split, status
 from deploy.server.splitting.plan import Database, Kind, Plan
-from deploy.server.supervisor import StartError, interrupts
+from deploy.server.supervisor import StartError, command_line, interrupts
+from punctual.cli import output
 
 STEPS = {
     Kind.EMPTY: "is empty, and gets a copy of shard {source}",
@@ -28,7 +28,7 @@ STEPS = {
 
 def show_status(addresses: Addresses) -> int:
     rows, problems = status.read(addresses)
-    _print_table([status.HEADINGS, *rows])
+    _print("\n".join(output.aligned([status.HEADINGS, *rows])))
     for problem in problems:
         _print(f"problem: {problem}")
     return 1 if problems else 0
@@ -88,44 +88,35 @@ def _print_unused_slots(plan: Plan) -> None:
             _print(f"problem: shard {database.number}: {slot}")
 
 
-def _print_table(rows: Sequence[Sequence[str]]) -> None:
-    widths = [max(map(len, column)) for column in zip_longest(*rows, fillvalue="")]
-    for row in rows:
-        _print("  ".join(value.ljust(width) for value, width in zip(row, widths, strict=False)).rstrip())
-
-
 def _print(line: str) -> None:
     print(line, flush=True)
 
 
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(prog="punctual shards", description="Divide the tasks among several databases.")
-    commands = parser.add_subparsers(dest="command", required=True)
-    showing = commands.add_parser("status", help="show each shard and its problems; exit code 1 if there are any")
-    splitting = commands.add_parser("split", help="divide the tasks among DATABASE_URL and PUNCTUAL_SHARD_URLS")
-    splitting.add_argument("--yes", action="store_true", help="split; without it, only check and show the plan")
-    splitting.add_argument(
-        "--separate-archives",
-        action="store_true",
-        help="confirm that servers with the same archive_command write to different archives",
-    )
-    for each in (showing, splitting):
-        each.add_argument(
-            "--data", type=locations.path, default=locations.DATA, help="data folder of `punctual server`"
-        )
-    options = parser.parse_args()
+@click.command("punctual shards", cls=command_line.Command)
+@click.argument("action", type=click.Choice(["status", "split"]), metavar="ACTION")
+@click.option("--yes", is_flag=True, help="Split. Without it, `split` only checks and shows the plan.")
+@click.option(
+    "--separate-archives",
+    is_flag=True,
+    help="Confirm that servers with the same archive_command write to different archives.",
+)
+@click.option("--data", type=Path, default=locations.DATA, help="Data folder of `punctual server`.")
+def main(action: str, data: Path, *, yes: bool, separate_archives: bool) -> int:
+    """Divide the tasks among several databases.
+
+    ACTION is `status` or `split`. `status` shows each shard and its problems, and exits with 1 if there are any.
+    `split` divides the tasks among DATABASE_URL and PUNCTUAL_SHARD_URLS.
+    """
+    if action == "status" and (yes or separate_archives):
+        raise click.UsageError("--yes and --separate-archives belong to split.")
     interrupts.interrupt_on_signal()
     try:
-        with backup.databases(options.data) as addresses:
-            if options.command == "status":
+        with backup.databases(data) as addresses:
+            if action == "status":
                 return show_status(addresses)
-            return run_split(addresses, is_confirmed=options.yes, has_separate_archives=options.separate_archives)
-    except (StartError, OSError) as exc:
-        print(f"punctual: {exc}", file=sys.stderr)
+            return run_split(addresses, is_confirmed=yes, has_separate_archives=separate_archives)
     except psycopg.Error as exc:
-        print(f"punctual: {connections.reason(exc)}. No task is lost; repeat the command", file=sys.stderr)
+        raise StartError(f"{connections.reason(exc)}. No task is lost; repeat the command") from None
     except KeyboardInterrupt:
         print("punctual: interrupted. No task is lost; repeat the command", file=sys.stderr)
-        return 130
-    return 1
+        raise

@@ -35,7 +35,8 @@ def read(addresses: Addresses) -> tuple[list[Sequence[str]], list[str]]:
                 clocks.append(_clock_range(connection))
         except StartError as exc:
             problems.append(str(exc))
-        rows.append([str(shard), addresses.describe(shard), *values])
+        row = [str(shard), addresses.describe(shard), *values]
+        rows.append(row + [""] * (len(HEADINGS) - len(row)))
     if clocks and max(low for low, _ in clocks) - min(high for _, high in clocks) > MAX_CLOCK_DIFFERENCE:
         problems.append(f"the clocks of the shards differ by over {MAX_CLOCK_DIFFERENCE} s. Synchronize them")
     if addresses.count > 1 and all(row[2] in {ShardState.READY, ShardState.CLEANING} for row in rows):

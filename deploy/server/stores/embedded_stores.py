@@ -3,14 +3,12 @@
 As a command, `python -m deploy.embedded_stores [--data DIR] [--scratch] [--yes] -- COMMAND…` runs a command with them.
 """
 
-import argparse
 import fcntl
 import os
 import re
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -19,15 +17,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import click
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from deploy.server import locations, supervisor
+from deploy.server import supervisor
 from deploy.server.folder import data_folder
 from deploy.server.folder.settings_file import is_set
 from deploy.server.stores import embedded_postgres, packages, redis_files
-from deploy.server.supervisor import StartError, data_files, interrupts, leftovers, report_errors
+from deploy.server.supervisor import StartError, command_line, data_files, interrupts, leftovers
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}
 """Maps settings to the server that they need. The embedded Redis is the message broker too."""
@@ -310,21 +309,14 @@ def _handle_signals(forward: Callable[[int], None]) -> None:
         signal.signal(number, lambda number, _frame: forward(number))
 
 
-@report_errors
-def main() -> int:
-    """Parse the command line and run the command."""
-    usage = "python -m deploy.embedded_stores [--data DIR] [--scratch] [--yes] -- COMMAND…"
-    parser = argparse.ArgumentParser(usage=usage, description="Run a command with the databases that it lacks.")
-    parser.add_argument("--data", type=locations.path, help="folder for the data (default: a temporary folder)")
-    parser.add_argument("--scratch", action="store_true", help="faster, but the data may not survive a crash")
-    parser.add_argument("--yes", action="store_true", help="use sudo without asking if programs are missing")
-    # split here, because argparse would remove a second `--`, which belongs to the command
-    arguments = sys.argv[1:]
-    end = arguments.index("--") if "--" in arguments else len(arguments)
-    options, command = parser.parse_args(arguments[:end]), arguments[end + 1 :]
-    if not command:
-        parser.error("no command after --")
+@click.command("python -m deploy.embedded_stores", cls=command_line.Command)
+@click.option("--data", type=Path, help="Folder for the data. Default: a temporary folder.")
+@click.option("--scratch", is_flag=True, help="Run faster, but the data may not survive a crash.")
+@click.option("--yes", is_flag=True, help="Use sudo without asking if programs are missing.")
+@click.argument("command", nargs=-1, required=True, metavar="-- COMMAND...")
+def main(command: Sequence[str], data: Path | None, *, scratch: bool, yes: bool) -> int:
+    """Run a command with the databases that it lacks."""
     interrupts.interrupt_on_signal()
     with ExitStack() as stack:
-        data = options.data or stack.enter_context(temporary_folder())
-        return run(command, data, scratch=options.scratch, yes=options.yes)
+        data = data or stack.enter_context(temporary_folder())
+        return run(command, data, scratch=scratch, yes=yes)

@@ -41,21 +41,6 @@ class StartError(Exception):
     """Something could not be started. The message is for the person who started it."""
 
 
-def report_errors(main: Callable[[], int]) -> Callable[[], int]:
-    """Make a command end with one line and an exit code instead of a traceback, also after Ctrl-C."""
-
-    def run() -> int:
-        try:
-            return main()
-        except (StartError, OSError) as exc:  # OSError: another account's folder, or a full disk
-            print(f"punctual: {exc}", file=sys.stderr)
-            return 1
-        except KeyboardInterrupt:
-            return 130
-
-    return run
-
-
 @dataclass(frozen=True, kw_only=True)
 class Program:
     """A command to run, and how to stop it. Its output goes to `log`, or line by line to a sink."""

@@ -125,9 +125,8 @@ def test_a_log_keeps_earlier_starts_until_it_is_large(tmp_path, monkeypatch):
 def test_a_blank_folder_for_the_stores_is_an_error(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "argv", ["command", "--data", ""])
-    with pytest.raises(SystemExit, match="2"):
-        embedded_stores.main()
-    assert "must not be empty" in capsys.readouterr().err
+    assert embedded_stores.main() == 2
+    assert "Must not be empty" in capsys.readouterr().err
 
 
 def test_only_backups_with_their_original_name_are_pruned_and_added_files_stay(tmp_path):

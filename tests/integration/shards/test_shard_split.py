@@ -1,6 +1,5 @@
 """`punctual shards split` and `status`, migrations, backups, and settings that contradict the shards."""
 
-import argparse
 import os
 import subprocess
 import sys
@@ -283,11 +282,10 @@ def test_a_restore_of_the_first_shard_names_the_limits_that_are_lost(two, client
 
 
 def test_a_backup_with_swapped_urls_deletes_no_earlier_one(two, tmp_path):
-    options = argparse.Namespace(folder=tmp_path, every=None, keep=1)
-    assert backup._back_up_shard(two.addresses, 1, options) == 0
+    assert backup._back_up_shard(two.addresses, 1, tmp_path, keep=1, every=None) == 0
     [file] = backup.backups(tmp_path / "shard-1")
     content = file.read_bytes()
-    assert backup._back_up_shard(replace(two.addresses, urls=two.urls[::-1]), 1, options) == 1
+    assert backup._back_up_shard(replace(two.addresses, urls=two.urls[::-1]), 1, tmp_path, keep=1, every=None) == 1
     assert [each.read_bytes() for each in backup.backups(tmp_path / "shard-1")] == [content]
 
 

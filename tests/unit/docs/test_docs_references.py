@@ -2,6 +2,7 @@
 
 import ast
 import functools
+import importlib
 import re
 import shlex
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from support.stores import ROOT
 
 from bench.__main__ import BENCHMARKS, GROUPS
+from deploy import launcher
 from punctual.cli.__main__ import COMMANDS, main
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("tests/*/README.md"), *(ROOT / "docs").rglob("*.md")])
@@ -19,11 +21,8 @@ FOLDERS = (*PACKAGES, ".ci", ".github", "alembic", "docs", "examples", "requirem
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
 PARSERS = {
-    "backup": "deploy/server/backups/backup.py",
     "bench": "tests/bench/__main__.py tests/bench/interfaces/selection.py",
     "drill": "tests/drill/__main__.py tests/drill/machines/command.py",
-    "restore": "deploy/server/backups/restore.py",
-    "server": "deploy/server/commands/local_server.py",
 }
 """The files that declare the options of each script."""
 
@@ -167,6 +166,9 @@ def unknown_arguments(program, words):
             name, *words = words
             if (command := command.get_command(None, name)) is None:
                 return [name]
+        options = [option for each in command.params for option in (*each.opts, *each.secondary_opts)]
+    elif program in launcher.MODULES:
+        command = importlib.import_module(launcher.MODULES[program]).main
         options = [option for each in command.params for option in (*each.opts, *each.secondary_opts)]
     elif program in PARSERS:
         source = "".join(sources()[Path(name)] for name in PARSERS[program].split())

@@ -1,6 +1,5 @@
 """Finds the installation, runs the checks that its state allows, and prints their findings."""
 
-import argparse
 import json
 import logging
 import os
@@ -10,19 +9,20 @@ from contextlib import chdir, suppress
 from dataclasses import asdict
 from pathlib import Path
 
+import click
 import psutil
 import psycopg
 
 from app import clock
 from app.settings import Settings, as_defaults, hints
-from deploy.server import locations, supervisor
+from deploy.server import supervisor
 from deploy.server.commands import reload as reload_command
 from deploy.server.commands.doctor import machine
 from deploy.server.commands.doctor.findings import Finding, Level, ok, problem, skipped, warning
 from deploy.server.folder import data_folder, running_code, settings_file
 from deploy.server.running.children import forks, module_check
 from deploy.server.stores import embedded_postgres, embedded_stores
-from deploy.server.supervisor import StartError, data_files
+from deploy.server.supervisor import StartError, command_line, data_files
 from deploy.server.systemd import accounts, units
 from punctual.text import wording
 
@@ -203,32 +203,26 @@ def _print(finding: Finding) -> None:
         print(f"{'':<20} {finding.remedy}", flush=True)
 
 
-def main() -> int:
-    """Parse the command line and run the command."""
-    parser = argparse.ArgumentParser(
-        prog="punctual doctor", description="Check this installation. Exit with 1 if it has a problem."
-    )
-    parser.add_argument("--data", type=locations.path, help="data folder (default: .data, or that of the service)")
-    parser.add_argument("--backups", type=locations.path, help="folder of the backups (default: in the data folder)")
-    parser.add_argument("--json", action="store_true", help="print the findings as JSON")
-    options = parser.parse_args()
+@click.command("punctual doctor", cls=command_line.Command)
+@click.option("--data", type=Path, help="Data folder. Default: .data, or that of the service.")
+@click.option("--backups", type=Path, help="Folder of the backups. Default: in the data folder.")
+@click.option("--json", "as_json", is_flag=True, help="Print the findings as JSON.")
+def main(data: Path | None, backups: Path | None, *, as_json: bool) -> int:
+    """Check the installation on this machine, and suggest fixes. Exit with 1 if it has a problem."""
     logging.disable()  # the findings say the same as the warnings of failed connections
-    data = (options.data or reload_command.default_data()).resolve()
-    backups = (options.backups or data / data_folder.BACKUPS).resolve()
+    data = (data or reload_command.default_data()).resolve()
+    backups = (backups or data / data_folder.BACKUPS).resolve()
     accounts.leave_root(data)
     if service := units.service_of(data):
         with suppress(OSError):  # the account of this process may lack access, which a finding then says
             os.chdir(service.folder)  # task modules and relative paths in settings start there
     findings = []
-    try:
-        for finding in examine(data, backups):
-            findings.append(finding)
-            if not options.json:
-                _print(finding)
-    except KeyboardInterrupt:
-        return 130
+    for finding in examine(data, backups):
+        findings.append(finding)
+        if not as_json:
+            _print(finding)
     levels = [finding.level for finding in findings]
-    if options.json:
+    if as_json:
         print(json.dumps([asdict(finding) for finding in findings], indent=2))
     else:
         print(f"\nProblems: {levels.count(Level.PROBLEM)}. Warnings: {levels.count(Level.WARNING)}.")

@@ -1,15 +1,18 @@
 """Finds the data folder that the user means, and runs the command."""
 
-import argparse
 import os
 import sys
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
+
+import click
 
 from deploy.server import locations
 from deploy.server.commands.stored_settings import channels, projects, secrets
 from deploy.server.folder import data_folder, settings_file
-from deploy.server.supervisor import StartError, report_errors
+from deploy.server.supervisor import StartError, command_line
 from deploy.server.systemd import accounts, units
 from punctual.cli import local_server
 
@@ -51,44 +54,42 @@ def _address(url: str) -> tuple[str | None, int | None]:
     return ("localhost" if parts.hostname in LOOPBACK_NAMES else parts.hostname), parts.port
 
 
-def _run_for_projects(data: Path, options: argparse.Namespace) -> int:
-    if options.action == "set":
-        return projects.set_project(data, options.name, options.project)
-    if options.action == "unset":
-        return projects.unset_project(data, options.name)
-    return projects.list_projects(data, as_json=options.json)
+def _run_for_projects(data: Path, action: str, name: str, options: Mapping[str, Any]) -> int:
+    if action == "set":
+        return projects.set_project(data, name, options["project"])
+    if action == "unset":
+        return projects.unset_project(data, name)
+    return projects.list_projects(data, as_json=options["json"])
 
 
-@report_errors
-def main() -> int:
+@click.command("store", cls=command_line.Command, may_be_empty=("name", "server_url"))
+@click.argument("kind")
+@click.argument("action")
+@click.argument("name", default="")
+@click.option("--json", is_flag=True)
+@click.option("--host", multiple=True)
+@click.option("--default/--no-default", default=None)
+@click.option("--project")
+@click.option("--data", type=Path)
+@click.option("--url", "server_url")
+def main(kind: str, action: str, name: str, data: Path | None, **options: Any) -> int:
     """Run the command. `punctual.cli.commands.stored_settings` has checked the arguments, and has their help."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("kind", choices=("secrets", "channels", "projects"))
-    parser.add_argument("action", choices=("list", "set", "unset"))
-    parser.add_argument("name", nargs="?")
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--host", action="append", default=[])
-    parser.add_argument("--default", action=argparse.BooleanOptionalAction)
-    parser.add_argument("--project")
-    parser.add_argument("--data", type=locations.path)
-    parser.add_argument("--url")
-    options = parser.parse_args()
     try:
-        data = options.data or _default_folder(options.url)
+        data = data or _default_folder(options["server_url"])
         accounts.leave_root(data)
         if data.is_dir():
             os.scandir(data).close()  # another account's folder would otherwise look as if it had no settings
-        if options.kind == "projects":
-            return _run_for_projects(data, options)
-        if options.action == "list":
-            return secrets.list_secrets(data, as_json=options.json)
-        if options.kind == "channels":
+        if kind == "projects":
+            return _run_for_projects(data, action, name, options)
+        if action == "list":
+            return secrets.list_secrets(data, as_json=options["json"])
+        if kind == "channels":
             data_folder.require_server(data, "`punctual channels`")
-        if options.action == "unset":
-            return (secrets.unset_secret if options.kind == "secrets" else channels.unset_channel)(data, options.name)
-        if options.kind == "secrets":
-            return secrets.set_secret(data, options.name, options.host)
-        return channels.set_channel(data, options.name, is_default=options.default)
+        if action == "unset":
+            return (secrets.unset_secret if kind == "secrets" else channels.unset_channel)(data, name)
+        if kind == "secrets":
+            return secrets.set_secret(data, name, options["host"])
+        return channels.set_channel(data, name, is_default=options["default"])
     except PermissionError as exc:
         print(f"punctual: this account cannot use {exc.filename}. Run this as its owner, or with sudo", file=sys.stderr)
         return 1

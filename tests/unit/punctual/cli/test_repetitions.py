@@ -6,9 +6,7 @@ import re
 import click
 import pytest
 from click.testing import CliRunner
-from support.stores import ROOT
 
-from deploy import launcher
 from punctual import testing
 from punctual.cli import repetitions
 from punctual.cli.__main__ import main
@@ -89,26 +87,9 @@ def test_flags_values_and_the_words_of_a_program_may_repeat():
     assert (result.exit_code, result.stderr) == (0, "")
 
 
-@pytest.mark.parametrize(
-    ("words", "is_warned"),
-    [
-        (["server", "--data", "a", "--data=b"], True),
-        (["shards", "status", "--data", "a", "--data", "b"], True),
-        (["restore", "--force", "a.dump", "--force"], False),
-        (["web", "--bind", "a", "--bind", "b"], False),  # gunicorn uses both
-    ],
-)
-def test_the_commands_of_the_server_warn_too(monkeypatch, words, is_warned):
+@pytest.mark.parametrize("words", [["server", "--data", "a", "--data=b"], ["web", "--bind", "a", "--bind", "b"]])
+def test_the_options_of_another_program_are_passed_on_without_a_warning(monkeypatch, words):
     started = []
     monkeypatch.setattr(os, "execv", lambda _, argv: started.append(argv))
     result, _ = run(*words)
-    assert started[0][-len(words) :] == words
-    assert result.stderr == "warning: --data is given 2 times. Only its last value is used.\n" * is_warned
-
-
-def test_no_option_that_the_server_parses_collects_its_values():
-    # `check_words` would warn of it wrongly
-    names = [path[0] for path, command in COMMANDS.items() if not command.add_help_option]
-    sources = [ROOT / f"{launcher.MODULES[name].replace('.', '/')}.py" for name in names]
-    assert "server" in names
-    assert [path for path in sources if re.search(r'action="(append|extend)"', path.read_text("utf-8"))] == []
+    assert (started[0][-len(words) :], result.stderr) == (words, "")
