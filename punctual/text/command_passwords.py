@@ -13,8 +13,11 @@ PLAIN = (
 
 _CLOSING_QUOTE = r"""["'][\]},)]++(?!\S)"""
 
+_APOSTROPHE = r"""(?:\\?'|"'")"""
+"""An apostrophe between two quoted parts of a word. Python's `shlex.quote` and Ansible write the form `"'"`."""
+
 VALUE = (
-    rf"""(?!{_CLOSING_QUOTE})(?P<value>b?(?:{_QUOTED})(?>(?:\\?'(?:{_QUOTED}))*)"""
+    rf"""(?!{_CLOSING_QUOTE})(?P<value>b?(?:{_QUOTED})(?>(?:{_APOSTROPHE}(?:{_QUOTED}))*)"""
     rf"""(?:\w(?<![^'"]\w)(?>{PLAIN}*))?|(?>{PLAIN}+))"""
 )
 """A word of a shell, with its quotes."""
