@@ -1,7 +1,8 @@
 """Chooses the test files for `script/test --changed`, by their imports, names and commits.
 
 It adds the files that import a changed module, that changed in one of its last five commits, or that are named after
-that module, its package or a module that imports it. They run up to the level `ci`, unless `--full` is given.
+that module, its package or a module that imports it. It also adds the unit tests of that package. They run up to the
+level `ci`, unless `--full` is given.
 """
 
 import ast
@@ -35,6 +36,7 @@ def tests_of(file):
         return _named_after(file, tests) | {test for test in tests if PurePosixPath(file).name in _read(test)}
     users = _importers(file)
     found = _named_after(file, tests) | (users & tests) | (_committed_with(file) & tests)
+    found |= _unit_tests_of_package(file, tests)
     # Most tests reach a module through the API or a fixture, and are named after a module that calls it.
     for user in users - tests:
         found |= _named_after(user, tests)
@@ -70,6 +72,13 @@ def _named_after(file, tests):
     return {
         test for test in tests for name in names if _words(name) in _words(PurePosixPath(test).stem)[len("_test") :]
     }
+
+
+def _unit_tests_of_package(file, tests):
+    package = PurePosixPath(file).parent
+    if len(package.parts) < 2:  # a top-level folder names no subject
+        return set()
+    return {test for test in tests if PurePosixPath(test).parent == "tests/unit" / package}
 
 
 def _words(name):

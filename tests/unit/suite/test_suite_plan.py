@@ -47,6 +47,7 @@ def test_an_unknown_part_is_rejected(name):
         ("app/dispatch/places.py", "places_simulation"),
         ("app/dispatch/positions.py", "rules_of_calendars"),
         ("app/dispatch/positions.py", "rules_of_entries"),
+        ("app/forecast/gone.py", "queue_model"),
         ("app/obstacles/rules.py", "rules_of_obstacles"),
         ("app/obstacles/survey.py", "rules_of_obstacles"),
         ("app/runs/attempts/policy.py", "attempts"),
