@@ -548,7 +548,7 @@ def test_a_worker_can_give_an_unsent_run_back_to_an_ordinary_beat(separate_datab
 @pytest.mark.parametrize("user", ["web", "worker"])
 def test_a_process_that_changes_tasks_can_unlink_a_follower(databases, user):
     code = (
-        "from uuid import uuid4\nfrom app import db, models\nfrom app.tasks import chains\n"
+        "from uuid import uuid4\nfrom app import db, models\nfrom app.tasks.timing import chains\n"
         "with db.transaction() as session: chains.unlink(session, models.Task(id=uuid4(), predecessor_id=uuid4()))\n"
         "print('unlinked')"
     )
