@@ -243,7 +243,7 @@ def test_a_management_command_takes_no_other_settings_or_path(system):
 
 def test_apply_shows_the_changed_argument_and_repeats_no_advice(system, punctual, tmp_path):
     def apply(**kwargs):
-        schedule = {"type": "cron", "expression": "30 2 * * *", "timezone": "Europe/Berlin"}
+        schedule = {"type": "cron", "expression": "30 9 31 * *", "timezone": "Europe/Berlin"}
         task = {"name": "echo", "target": "shop/app.jobs:echo", "schedule": schedule, "kwargs": kwargs}
         (tmp_path / "tasks.yaml").write_text(json.dumps([task]))
         return punctual("apply", str(tmp_path / "tasks.yaml"), "--owner", "shop")
