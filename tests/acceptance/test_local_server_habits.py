@@ -189,7 +189,9 @@ def test_a_killed_worker_returns_as_a_fork_and_each_process_dies_before_its_pare
         poll(lambda: not leftovers.is_alive(old))
         poll(lambda: len(named(process, "punctual-worker")) >= 3, within=WITHIN)  # a fresh one has another name
         start_job(api, tmp_path, "backup")
-        [program] = [each for each in named(process, "sh") if "backup" in each.cmdline()[-1] and each.children()]
+        [program] = poll(  # between two sleeps, the shell has no child
+            lambda: [each for each in named(process, "sh") if "backup" in each.cmdline()[-1] and each.children()]
+        )
         for each in (*named(process, "punctual-worker"), *named(process, "punctual-beat")):
             assert score(each) > score(each.parent()) or score(each) == 1000
         assert score(program) > score(program.parent().parent()) or score(program) == 1000
