@@ -18,9 +18,12 @@ from drill import previous_release
 def extract(commit: str, folder: Path) -> Path:
     """Extract a commit to a new folder, with the tests of this checkout. May raise StartError."""
     previous_release.extract(folder, commit)
-    shutil.rmtree(folder / "tests")
+    has_same_packages = (folder / "deploy/server").is_dir()  # or else today's benchmarks cannot import its modules
+    if has_same_packages:
+        shutil.rmtree(folder / "tests")
     compileall.compile_dir(folder, quiet=2)  # or else its first round would include the compiling
-    (folder / "tests").symlink_to(environment.ROOT / "tests")
+    if has_same_packages:
+        (folder / "tests").symlink_to(environment.ROOT / "tests")
     (folder / ".git").write_text(f"gitdir: {_git_folder()}\n")  # some benchmarks extract a release
     return folder
 
