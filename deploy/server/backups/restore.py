@@ -297,7 +297,7 @@ def _ask_to_hold() -> bool:
 )
 @click.option("--data", type=Path, default=locations.DATA, help="Data folder of the embedded PostgreSQL.")
 def main(file: Path, data: Path, *, force: bool, hold: bool | None) -> int:
-    """Restore a backup into an empty database. BACKUP is a file or folder that `punctual backup` has created."""
+    """Restore a backup into an empty database. BACKUP is a file that `punctual backup` has created."""
     if hold is None and not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
         hold = False
     interrupts.interrupt_on_signal()
