@@ -156,7 +156,16 @@ class Reference:
         for _, run in missed:
             if task.catchup == "none" and run.state == "waiting":
                 run.state = "missed"
+        if any(run.state == "waiting" for _, run in due):
+            self.replace_waiting(task)
         self.record(task, due)
+
+    def replace_waiting(self, task):
+        """Workers are always down for hours, so a new run replaces the one that waits for them."""
+        if task.queue in self.down_queues and (task.overlap, task.catchup, task.max_runs) == ("skip", "latest", None):
+            for run in task.runs.values():
+                if run.state == "waiting":
+                    run.state = "missed"
 
     def record(self, task, due):
         for slot, run in due:
