@@ -108,6 +108,8 @@ def filled_form(rng, name, earlier_names):
     }
     form |= {"at": "2090-01-01 08:00", "starts": "2030-01-01 08:00", "every": rng.choice(["1", "1.5", "36"])}
     form |= {name: rng.choice(values) for name, values in optional.items() if values and rng.random() < 0.35}
+    if "calendar" not in form:  # the form refuses a choice that it could not store
+        form.pop("on_closed", None)
     return form | rng.choice(calls) | {"save": "yes"}
 
 
