@@ -256,6 +256,8 @@ def test_a_viewer_sees_no_buttons_for_changes_and_cannot_send_them(chromium, sta
         sent = form.evaluate(
             "form => ({action: form.action, body: new URLSearchParams(new FormData(form)).toString()})"
         )
+    # not in the shared session, because signing in ends the earlier one
+    with visiting(chromium, stack, viewport=SIZES["desk"], storage_state=None) as visit:
         visit.sign_in(stack.api.post("/keys", json={"name": "to look", "role": "viewer"}).json()["key"])
         for address in ("/", "/tasks", f"/tasks/{task['id']}", "/runs", "/forecast", "/cluster"):
             page = visit.open(address)
@@ -264,12 +266,12 @@ def test_a_viewer_sees_no_buttons_for_changes_and_cannot_send_them(chromium, sta
             assert page.get_by_role("link", name=re.compile("New task|Edit|Duplicate")).count() == 0
         token = page.locator("[name=csrf_token]").first.get_attribute("value")
         sent["body"] = re.sub("csrf_token=[^&]*", f"csrf_token={token}", sent["body"])
-        status = page.evaluate(
+        answer = page.evaluate(
             """({action, body}) => fetch(action, {method: "POST", body,
-                 headers: {"Content-Type": "application/x-www-form-urlencoded"}}).then((answer) => answer.status)""",
+                 headers: {"Content-Type": "application/x-www-form-urlencoded"}}).then((answer) => answer.text())""",
             sent,
         )
-        assert status == 403
+        assert "You have the role viewer." in answer  # on the page to which the refusal redirects
         assert stack.runs(task) == []
 
 
