@@ -444,7 +444,7 @@ def test_an_unexpected_error_in_a_reload_does_not_stop_the_server(shared):
     assert shared.version()
 
 
-def test_the_warning_about_a_package_app_leads_to_a_call_that_works(shared):
+def test_a_package_app_gets_a_warning_and_works_in_its_own_python(shared):
     shared.write("beside an app")
     (shared.folder / "app").mkdir()
     (shared.folder / "app/__init__.py").write_text("import flask\napp = flask.Flask(__name__)")
@@ -452,14 +452,14 @@ def test_the_warning_about_a_package_app_leads_to_a_call_that_works(shared):
     shared.set(PUNCTUAL_SHELL="on")
     output = shared.reload()
     assert f"warning: {shared.folder}/app is hidden by Punctual's own package app" in output
-    assert "--call MODULE:NAME" in output
+    assert "`punctual projects set`" in output
 
     kwargs = {"argv": [sys.executable], "call": {"function": "app.models:count_open"}}
     assert shared.ended(shared.create("shell.run", kwargs=kwargs))["result"] == 7
     shutil.rmtree(shared.folder / "app")
 
 
-def test_a_reload_warns_of_a_replaced_library_and_points_from_a_missing_one_to_a_call(stopped):
+def test_a_reload_warns_of_a_replaced_library_and_points_from_a_missing_one_to_projects(stopped):
     libraries = stopped.folder / "libraries"
     libraries.mkdir()
     stopped.env["PYTHONPATH"] = str(libraries)
@@ -471,7 +471,7 @@ def test_a_reload_warns_of_a_replaced_library_and_points_from_a_missing_one_to_a
 
         server.write("second", "import a_missing_library")
         code, output = server.call("reload")
-        assert (code, "--call MODULE:NAME" in output) == (1, True)
+        assert (code, "`punctual projects set`" in output) == (1, True)
 
 
 def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_of_an_old_worker(stopped):
@@ -621,7 +621,7 @@ def test_a_start_and_a_reload_name_the_connection_limit_that_stops_them(tmp_path
             assert server.version() == "first"
 
 
-SHOP = """
+PROJECT_JOBS = """
 import os, pathlib
 
 def nightly(region, days=1):
@@ -647,7 +647,7 @@ def test_a_project_runs_with_commands_off_and_a_check_finds_the_deploy_that_brea
         link.symlink_to(release)
 
     link = shared.folder / "shop"
-    deploy("one", SHOP)
+    deploy("one", PROJECT_JOBS)
     shared.set(PUNCTUAL_SHELL=None)
     options = ("set", "shop", "--env-file", ".env", "--allow", "shop_jobs:*")
     code, output = cli(*options, cwd=link)
@@ -668,9 +668,9 @@ def test_a_project_runs_with_commands_off_and_a_check_finds_the_deploy_that_brea
         shared.create("shell.run", name="by-call", kwargs=call, schedule=YEARLY),
         shared.create("shop/shop_jobs:gone", name="elsewhere", queue="other", schedule=YEARLY),
     ]
-    deploy("two", SHOP)
+    deploy("two", PROJECT_JOBS)
     assert shared.call("reload", "--check")[0] == 0
-    deploy("three", SHOP.replace("region, days=1", "region, days"))
+    deploy("three", PROJECT_JOBS.replace("region, days=1", "region, days"))
     code, output = shared.call("reload", "--check")
     assert code == 1
     assert re.search(r"2 tasks would break: .*shop_jobs:nightly: missing a required argument: 'days'", output)
