@@ -161,7 +161,7 @@ class Reference:
         self.record(task, due)
 
     def replace_waiting(self, task):
-        """Workers are always down for hours, so a new run replaces the one that waits for them."""
+        """Workers are always down for hours, so a new run replaces the waiting run."""
         if task.queue in self.down_queues and (task.overlap, task.catchup, task.max_runs) == ("skip", "latest", None):
             for run in task.runs.values():
                 if run.state == "waiting":
