@@ -244,11 +244,22 @@ def with_target(message, target):
     return message._replace(target=target)
 
 
-def test_hooks_and_signals_of_celery_work_for_recorded_runs(message):
+@pytest.fixture
+def connect(request):
+    """Connect a receiver until the test ends, because any receiver prevents the prepared calls of later tests."""
+
+    def connect_(signal, receiver):
+        signal.connect(receiver)
+        request.addfinalizer(lambda: signal.disconnect(receiver))
+
+    return connect_
+
+
+def test_hooks_and_signals_of_celery_work_for_recorded_runs(message, connect):
     def failed(sender, **_):
         RecordingTask.seen.append(sender.name)
 
-    signals.task_failure.connect(failed)
+    connect(signals.task_failure, failed)
     executor.execute([with_target(message, "test.watched")])
     assert RecordingTask.seen == ["before_start", "call", (ZeroDivisionError, str(message.id)), "test.watched"]
 
@@ -258,14 +269,14 @@ def persistent():
     raise OSError("no answer")
 
 
-def test_a_task_that_retries_itself_gets_another_attempt_and_sends_no_message(queue):
+def test_a_task_that_retries_itself_gets_another_attempt_and_sends_no_message(queue, connect):
     seen = []
 
     def note(signal, **_):
         seen.append(signal)
 
     for signal_ in (signals.before_task_publish, signals.task_retry, signals.task_failure):
-        signal_.connect(note)
+        connect(signal_, note)
     message = queue(retry={"max_attempts": 2} | RETRY)
     executor.execute([with_target(message, "test.persistent")])
     run = reread(message)
