@@ -13,7 +13,7 @@ from celery.app.task import Context
 from celery.worker import state
 
 from app import messages
-from app.broker import notices, queue_names
+from app.broker import celery_app, notices, queue_names
 from punctual.celery.shared.reports import REPORT
 from workers.attempt import outcomes, revoked_runs, write_queue
 from workers.celery_internals import pool_internals, unacknowledged
@@ -118,6 +118,11 @@ class RunConsumer(QueueConsumer):
             request.reject(requeue=True)
 
     # On the broker thread
+
+    def loop_args(self) -> Any:
+        if not celery_app.is_amqp():
+            self.foreign.choose_lists(self.task_consumer.channel)
+        return super().loop_args()
 
     def on_close(self) -> None:
         """Forget the messages that wait for a process, because they return to the broker."""

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from kombu.exceptions import ContentDisallowed, DecodeError
+from kombu.transport.redis import PRIORITY_STEPS
 
 from app import messages
 from app.broker import celery_app, queue_names
@@ -113,7 +114,6 @@ class ForeignMessages:
         channel.qos.restore_by_tag(message.delivery_tag)
         message.ack()  # only frees its place in the prefetch
         self.paused_until = now + PAUSE
-        channel._q_for_pri = partial(self._list_name, partial(type(channel)._q_for_pri, channel))  # noqa: SLF001
 
     def _move_own_aside(self, channel: Any, queue: str) -> None:
         """Move our calls and urgent runs out of the shared list, whose first message no app may ever take."""
@@ -129,9 +129,17 @@ class ForeignMessages:
             return _has_own_header(headers) or not self._is_foreign_task(headers["task"])
         return False
 
+    def choose_lists(self, channel: Any) -> None:
+        """Choose the lists that a channel of Redis reads. Other apps put their calls into those of kombu's default."""
+        channel.priority_steps = sorted({*celery_app.REDIS_PRIORITIES, *PRIORITY_STEPS})
+        channel._q_for_pri = partial(self._list_name, partial(type(channel)._q_for_pri, channel))  # noqa: SLF001
+
     def _list_name(self, original: Callable[[str, int], str], queue: str, priority: int) -> str:
+        if queue == messages.CALLS_QUEUE:
+            return original(queue, priority)
+        high, low = celery_app.REDIS_PRIORITIES
         is_paused = queue in self.warned_at and time.monotonic() < self.paused_until
-        return original(queue, celery_app.REDIS_PRIORITIES[-1] if is_paused else priority)
+        return original(queue, low if is_paused or priority >= low else high)
 
 
 def _has_own_header(headers: Any) -> bool:
