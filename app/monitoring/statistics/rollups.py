@@ -278,20 +278,26 @@ _REOPEN_MINUTES = text("""
 
 _DELETE_FUTURE_MINUTES = text("DELETE FROM rollups WHERE start > :now")
 
-# Create the missing rows of the minutes after the last one, except those that would be deleted anyway.
+# Create the minutes that have runs or may still get some, except those that would be deleted anyway. Begin at the last
+# computed one, because `reopen` may have created a later one while no beat was running.
 _CREATE_MINUTES = text("""
-    INSERT INTO rollups (start)
-    SELECT generate_series(
-        greatest(
-            coalesce((SELECT max(start) FROM rollups), date_trunc('minute', :now)),
+    WITH RECURSIVE minutes (start) AS (
+        SELECT greatest(
+            coalesce((SELECT max(start) FROM rollups WHERE computed_at IS NOT NULL), date_trunc('minute', :now)),
             date_trunc('minute', :now - CAST(:retention AS interval))
-        ),
-        :now,
-        interval '1 minute'
+        )
+        UNION ALL
+        SELECT date_trunc('minute', least(
+            (SELECT min(scheduled_for) FROM runs WHERE scheduled_for >= start + interval '1 minute'),
+            greatest(start + interval '1 minute', :now - CAST(:min_closing_age AS interval))
+        ))
+        FROM minutes
+        WHERE start + interval '1 minute' <= :now
     )
-    LIMIT :limit
+    INSERT INTO rollups (start)
+    SELECT start FROM minutes LIMIT :limit
     ON CONFLICT (start) DO NOTHING
-""").bindparams(retention=RETENTION)
+""").bindparams(retention=RETENTION, min_closing_age=MIN_CLOSING_AGE)
 
 _LOCK_DUE_MINUTES = text(f"""
     WITH open_runs AS MATERIALIZED (SELECT scheduled_for, target FROM runs WHERE {_OPEN} LIMIT :max_watched)

@@ -237,13 +237,21 @@ def test_minutes_without_any_beat_are_created_afterwards():
     assert punctuality(timedelta(hours=6)).runs == sum(count_runs(rows, NOW)[name] for name in ("started", "late"))
 
 
-def test_after_years_without_any_beat_only_the_minutes_are_created_that_are_kept():
-    with db.transaction() as session:
-        session.execute(insert(Rollup).values(start=NOW.replace(second=0) - timedelta(days=1_000)))
-        for _ in range(rollups.RETENTION // MINUTE // rollups.CREATED_PER_BATCH + 2):
-            _, has_more = rollups.update(session, NOW, limit=1)
-            assert has_more
-        assert session.scalar(select(func.count()).select_from(Rollup)) == rollups.RETENTION // MINUTE + 2
+def test_a_slot_that_is_caught_up_first_hides_no_earlier_run_of_the_outage():
+    compute_rollups(NOW - 5 * HOUR)
+    manual, caught_up = past_run(NOW - 3 * HOUR), past_run(NOW - HOUR)
+    add([manual, caught_up])
+    ask(rollups.reopen, [caught_up["scheduled_for"]])
+    compute_rollups()
+    assert punctuality(6 * HOUR).states["succeeded"] == 2
+
+
+def test_after_years_without_any_beat_one_turn_computes_the_minutes_with_runs():
+    compute_rollups(NOW - timedelta(days=1_000))
+    add([past_run(NOW - timedelta(days=days)) for days in (1, 2, 2)])
+    computed, has_more = ask(rollups.update, NOW)
+    assert (computed < 10, has_more) == (True, False)
+    assert punctuality(timedelta(days=3)).states["succeeded"] == 3
 
 
 def test_runs_are_counted_after_the_clock_was_ahead():
