@@ -34,11 +34,8 @@ def parse_arguments():
     add("--part", help="a part of --full, without the linters: stacks, others, or a share such as 2/4")
     add("--changed", nargs="?", const="HEAD", metavar="REVISION", help="the tests for changes since REVISION (HEAD)")
     add("--pauses", action="store_true", help=f"pause busy processes at random, for up to {pauses.MAX_PAUSE} s")
-    add("--save-durations", "--save-usage", action="store_true", dest="obsolete", help=argparse.SUPPRESS)
     add("paths", nargs="*", metavar="PATH", help="after an option: only these test files or folders, and no linters")
     options = parser.parse_args()
-    if options.obsolete:
-        print("warning: --save-durations and --save-usage have no effect, because nothing is recorded", file=sys.stderr)
     if not levels.LEVELS.keys() >= set(options.level or ()):
         parser.error(f"--level names an unknown level. Choose from {', '.join(levels.LEVELS)}.")
     return options

@@ -2,7 +2,7 @@
 
 import json
 import os
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 VARIABLE = "TEST_REPORT_FILE"
@@ -87,10 +87,4 @@ def pytest_configure(config):
 
 
 def read(path):
-    """Return the reports in a file. The previous release may have written it, with other fields."""
-    known = {field.name for field in fields(Report)}
-    found = []
-    for line in path.read_bytes().splitlines():
-        values = {name: value for name, value in json.loads(line).items() if name in known}
-        found.append(Report(**values))
-    return found
+    return [Report(**json.loads(line)) for line in path.read_bytes().splitlines()]
