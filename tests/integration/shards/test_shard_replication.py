@@ -51,9 +51,9 @@ def test_a_split_refuses_a_shared_archive_and_names_the_slot_until_it_is_gone(da
             assert problem in output
             databases.use(urls)
             assert problem in str(status.read(addresses))
-            assert problem in str(list(doctor.databases("", "")))
+            assert problem in str(list(doctor.databases()))
             primary.execute("SELECT pg_drop_replication_slot('db1')")
-            assert "slot" not in str(status.read(addresses)) + str(list(doctor.databases("", "")))
+            assert "slot" not in str(status.read(addresses)) + str(list(doctor.databases()))
             databases.use()
 
 
