@@ -120,7 +120,7 @@ def test_calls_and_revocations_wait_for_punctual(site):
 
 
 def test_the_commands_of_the_guide_create_tasks_on_the_apps_queues(site):
-    for line in re.findall(r"^punctual (.*)", GUIDE, re.MULTILINE):
+    for line in ("import billing.celery --from celery", *re.findall(r"^punctual (.*)", GUIDE, re.MULTILINE)):
         site.run(sys.executable, "-m", "punctual.cli", *line.split())
     for name, queue in (("new year", "mail"), ("orders.tasks.invoices", "app:default")):
         [task] = site.tasks(name)

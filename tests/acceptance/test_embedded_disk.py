@@ -3,6 +3,7 @@
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -122,7 +123,8 @@ def test_a_crash_loses_no_task_or_outcome_and_ends_no_job(site):
     last = stack.create(schedule={"type": "manual"})
     postmaster = psutil.Process(site.database.process.pid)
     for process in [*postmaster.children(), postmaster]:
-        process.kill()
+        with suppress(psutil.NoSuchProcess):  # the others end by themselves after the first kill
+            process.kill()
     poll(site.database.process.ended.is_set)
     poll(lambda: stack.api.get(f"/tasks/{last['id']}").is_success, within=30)
     poll(lambda: is_healthy(stack), within=30)
