@@ -123,6 +123,7 @@ def test_lists_come_from_the_replica_and_single_tasks_from_the_primary(client, r
     assert names(client) == ["after", "before"]
 
 
+@pytest.mark.slow
 def test_on_aurora_the_lag_is_measured_in_transactions(register, use, read_url, eventually):
     monitor = use(read_url)
     with db.long_connection() as connection:

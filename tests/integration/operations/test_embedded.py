@@ -119,6 +119,7 @@ def recovered(data):
     return data / embedded_postgres.FOLDER / "recovered"
 
 
+@pytest.mark.slow
 def test_a_start_waits_beyond_its_timeout_while_postgresql_recovers(data, recovered, monkeypatch, capfd):
     monkeypatch.setattr(embedded_postgres, "START_TIMEOUT", 5.0)
     timer = threading.Timer(8, recovered.touch)
@@ -128,7 +129,7 @@ def test_a_start_waits_beyond_its_timeout_while_postgresql_recovers(data, recove
     assert "PostgreSQL is recovering" in capfd.readouterr().err
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True], ids=["Ctrl-C", "PostgreSQL ends"])
 def test_the_wait_for_a_recovery_can_end_early(data, recovered, is_killed):
     argv = [sys.executable, "-m", "deploy.embedded_stores", "--data", data, "--", "true"]

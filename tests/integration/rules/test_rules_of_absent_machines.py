@@ -46,7 +46,7 @@ def test_a_machine_that_returns_after_five_minutes_starts_only_the_newest_run(sy
     assert [run["state"] for run in system.runs(task)] == ["skipped"] * 6 + ["succeeded"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_absence_is_the_one_cause_and_no_task_recovers_before_the_return(system, configure):
     with receivers.sink() as sink:
         configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on", PUNCTUAL_NOTIFY_WEBHOOK=sink.url)
@@ -63,7 +63,7 @@ def test_the_absence_is_the_one_cause_and_no_task_recovers_before_the_return(sys
         system.run_until(lambda: not missed_incidents(system), within=15, step=3)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_catchup_all_and_overlap_queue_keep_their_runs_and_skip_keeps_the_newest(system):
     web2 = join(system)
     every_slot = cron_job(system, catchup={"policy": "all"})
@@ -76,7 +76,7 @@ def test_catchup_all_and_overlap_queue_keep_their_runs_and_skip_keeps_the_newest
     assert fates(system, queueing) == ["waits"] * 2 + ["overlap"] * 5
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_an_absence_does_not_use_up_max_runs(system):
     web2 = join(system)
     task = cron_job(system, max_runs=3)
@@ -87,7 +87,7 @@ def test_an_absence_does_not_use_up_max_runs(system):
     assert fates(system, task) == ["ended"] * 3
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_manual_backfilled_and_retried_runs_wait_and_replace_no_scheduled_run(system):
     web2 = join(system)
     retry = {"max_attempts": 2, "backoff": 20, "jitter": False}
@@ -107,7 +107,7 @@ def test_manual_backfilled_and_retried_runs_wait_and_replace_no_scheduled_run(sy
     assert fates(system, task) == ["waits"] * 3 + ["ended", "waits", *scheduled, "waits"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_one_time_and_downstream_runs_wait(system):
     web2 = join(system)
     cron_job(system, name="extract", queue="default")
@@ -121,7 +121,7 @@ def test_one_time_and_downstream_runs_wait(system):
     assert fates(system, one_time) == ["waits"] * 2
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_runs_that_wait_for_a_limit_are_skipped_too(system):
     web2 = join(system)
     system.call("PUT", "/limits/disk", json={"concurrency": 1})
@@ -135,7 +135,7 @@ def test_runs_that_wait_for_a_limit_are_skipped_too(system):
     assert fates(system, task) == ["missed"] * 6 + ["ended"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_machine_that_has_never_connected_counts_for_the_queue_of_its_name(system):
     machines.add("web2")
     task, elsewhere = cron_job(system), cron_job(system, queue="reports")
@@ -146,7 +146,7 @@ def test_a_machine_that_has_never_connected_counts_for_the_queue_of_its_name(sys
     assert fates(system, elsewhere) == ["waits"] * 6
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_queue_with_two_machines_keeps_its_runs_until_both_were_absent_for_five_minutes(system):
     web2, web3 = join(system, "web2", ("shared",)), join(system, "web3", ("shared",))
     web2.is_silent = True
@@ -160,7 +160,7 @@ def test_a_queue_with_two_machines_keeps_its_runs_until_both_were_absent_for_fiv
     assert [each["cause"] for each in missed_incidents(system)] == ["Machines web2, web3 were absent"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_an_ordinary_worker_of_the_queue_may_restart_while_the_machine_is_absent(system):
     join(system).is_silent = True
     ordinary = system.add_worker(queues=("web2",))
@@ -173,7 +173,7 @@ def test_an_ordinary_worker_of_the_queue_may_restart_while_the_machine_is_absent
     assert fates(system, task) == ["ended"] * 3
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_an_outage_of_the_server_is_no_absence_of_its_machine(system):
     web2 = join(system)
     task = cron_job(system)
@@ -189,7 +189,7 @@ def test_an_outage_of_the_server_is_no_absence_of_its_machine(system):
     assert fates(system, task) == ["ended"] * 2
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_runs_of_a_removed_machine_wait_like_those_of_any_queue(system):
     join(system).is_silent = True
     task = cron_job(system)

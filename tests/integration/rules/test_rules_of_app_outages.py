@@ -89,6 +89,7 @@ def test_calls_resume_within_a_minute_of_a_long_outage_and_keep_their_rhythm(sho
     assert process.scheduler.schedule["often"].total_run_count == len(shop.times("often"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS, ids="-".join)
 def test_no_slot_runs_twice_in_any_order_of_return(shop, process, order):
     shop.stop(*ALL)
@@ -160,6 +161,7 @@ def test_a_call_that_the_beat_has_claimed_is_not_repeated_after_a_rollback(shop,
     assert shop.times("own") == shop.times("own", "punctual") == [60]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_a_rollback_refuses_the_claim_of_a_process_that_is_still_running(shop, system):
     shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
@@ -179,6 +181,7 @@ def test_a_rollback_refuses_the_claim_of_a_process_that_is_still_running(shop, s
     assert "The app has rolled back to its own beat" in page.text
 
 
+@pytest.mark.slow
 def test_a_rollback_keeps_an_unsent_run_that_a_person_has_retried(shop, system):
     shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
     process = Follower(shop)
@@ -320,6 +323,7 @@ def test_the_tasks_of_a_frozen_process_wait_without_work_for_a_beat(shop, proces
     assert not shop.times("often", "app")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_standby", [False, True])
 def test_a_freeze_just_before_a_call_leaves_does_not_double_it(shop, process, has_standby):
     def freeze(body, **_):
@@ -343,6 +347,7 @@ def test_a_freeze_just_before_a_call_leaves_does_not_double_it(shop, process, ha
     assert shop.times("at120", "app") == [165]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_a_restart_during_an_outage_keeps_pauses_and_sent_calls(shop, system):
     shop.add("paused", EVERY)
@@ -503,6 +508,7 @@ def test_jitter_does_not_repeat_a_slot_that_the_app_has_sent(shop, process, syst
     assert shop.task("at120")["next_run_at"] > system.clock.at(7200)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "delay"), [(["beats"], 30), (["beats", "workers"], 90), (["web"], 10)])
 def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
     process = Follower(shop)
@@ -521,6 +527,7 @@ def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
     assert shop.task("often")["state"] == "paused"
 
 
+@pytest.mark.slow
 def test_moving_back_and_forth_within_one_outage_repeats_no_slot(shop):
     process = Follower(shop)
     shop.run_to(45)

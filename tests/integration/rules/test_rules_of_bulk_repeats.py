@@ -82,7 +82,7 @@ def test_only_a_repeat_that_has_succeeded_or_is_still_open_counts(system):
     assert preview(system) == (4, 3)
 
 
-@thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [2])
 def test_repeated_runs_do_not_fill_the_maximum_of_a_request(system, monkeypatch):
     _, runs = fail_three_runs(system, shard=1)

@@ -50,6 +50,7 @@ def test_a_cancelled_attempt_uses_up_no_retry(system):
     assert [each["outcome"] for each in system.attempts(run)] == ["cancelled", "failed", "failed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, 2])
 @pytest.mark.parametrize("is_sent", [True, False])
 @pytest.mark.parametrize("in_bulk", [True, False])
@@ -132,7 +133,7 @@ def test_a_cancelled_run_of_a_connected_app_can_be_retried(system):
     assert app.notes == ["once"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_retry_of_a_run_that_was_cancelled_before_its_start_is_not_late(system):
     task = system.create()
     system.tick()

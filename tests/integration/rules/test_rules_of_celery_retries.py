@@ -125,6 +125,7 @@ def test_the_next_attempt_waits_for_the_countdown(system, start):
     assert [run["state"] for run in system.ended(task, within=15)] == ["succeeded"]
 
 
+@pytest.mark.slow
 def test_retries_without_a_maximum_end(system, start):
     [run] = system.ended(start(["listed"], target=endless), within=300)
     assert (run["state"], len(retries_seen)) == ("failed", policy.MAX_ASKED_ATTEMPTS)

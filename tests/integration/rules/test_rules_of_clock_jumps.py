@@ -82,7 +82,7 @@ def test_a_stuck_attempt_ends_after_the_same_time_awake(system, jumps):
     assert_overrun_after(system, task, DEADLINE - 10 - STEP * len(jumps), *jumps)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @both_directions
 def test_a_beat_that_starts_after_the_jump_notices_it(system, seconds):
     task = start(system, HOUR)
@@ -91,7 +91,7 @@ def test_a_beat_that_starts_after_the_jump_notices_it(system, seconds):
     assert_overrun_after(system, task, DEADLINE - 10, seconds)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @both_directions
 @pytest.mark.usefixtures("second_beat")
 def test_two_beats_count_a_jump_once(system, seconds):
@@ -100,7 +100,7 @@ def test_two_beats_count_a_jump_once(system, seconds):
     assert_overrun_after(system, task, DEADLINE - 10, seconds)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @both_directions
 @pytest.mark.usefixtures("second_beat")
 def test_a_frozen_beat_does_not_count_a_jump_again_that_another_beat_has_counted(system, seconds):
@@ -138,7 +138,7 @@ def test_a_small_jump_backwards_that_another_beat_has_counted_shortens_no_timeou
     assert time_limit >= timedelta(seconds=TIMEOUT - 8)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [2])
 def test_each_shard_moves_its_own_deadlines(system):
     task = start(system, HOUR, shard=1)
@@ -181,7 +181,7 @@ def test_a_run_of_a_batch_may_start_after_the_sleep_with_a_time_from_before_it(s
     assert_overrun_after(system, task, DEADLINE)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_shortened_timeout_does_not_stop_an_attempt_after_a_sleep(system):
     task = start(system, HOUR)
     system.patch(f"/tasks/{task['id']}", timeout=1)
@@ -189,7 +189,7 @@ def test_a_shortened_timeout_does_not_stop_an_attempt_after_a_sleep(system):
     assert_overrun_after(system, task, DEADLINE - 10)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.real_timeouts
 def test_a_locked_run_does_not_keep_a_beat_from_moving_the_other_deadlines(system):
     system.worker.durations["debug.echo"] = HOUR

@@ -44,7 +44,7 @@ def test_a_job_outlasts_a_cut_line_and_starts_once(system, age):
     assert len([job for job in web2.jobs if job.batch.target == "debug.echo"]) == 1
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_job_that_has_ended_during_the_outage_is_recorded_afterwards(system):
     web2 = join(system)
     task = start_job(system, web2, seconds=20)
@@ -55,7 +55,7 @@ def test_a_job_that_has_ended_during_the_outage_is_recorded_afterwards(system):
     assert outcomes(system, task) == ["succeeded"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_heartbeat_may_reconnect_later_than_the_announcement(system):
     web2 = join(system)
     task = start_job(system, web2)
@@ -70,7 +70,7 @@ def test_the_heartbeat_may_reconnect_later_than_the_announcement(system):
         assert state(system, task) == ("running", 1)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_job_outlasts_a_restart_of_the_beat_and_a_second_outage(system):
     web2 = join(system)
     task = start_job(system, web2)
@@ -86,7 +86,7 @@ def test_a_job_outlasts_a_restart_of_the_beat_and_a_second_outage(system):
     assert state(system, task) == ("running", 1)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_job_is_lost_and_repeated_once_its_machine_has_rebooted(system):
     web2 = join(system)
     task = start_job(system, web2)
@@ -97,7 +97,7 @@ def test_a_job_is_lost_and_repeated_once_its_machine_has_rebooted(system):
     assert outcomes(system, task, within=6) == ["lost", "succeeded"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_job_is_lost_if_its_worker_returns_without_it(system):
     web2 = join(system)
     task = start_job(system, web2)
@@ -107,7 +107,7 @@ def test_a_job_is_lost_if_its_worker_returns_without_it(system):
     assert outcomes(system, task, within=20) == ["lost", "succeeded"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_job_is_lost_once_its_machine_is_removed(system):
     web2 = join(system)
     task = start_job(system, web2, retry={"max_lost": 0})
@@ -118,7 +118,7 @@ def test_a_job_is_lost_once_its_machine_is_removed(system):
     assert outcomes(system, task, within=3) == ["lost"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("lost_after", [30, 120])
 def test_at_its_timeout_a_job_counts_as_lost_and_is_repeated(system, configure, lost_after):
     configure(PUNCTUAL_LOST_AFTER=str(lost_after))
@@ -132,7 +132,7 @@ def test_at_its_timeout_a_job_counts_as_lost_and_is_repeated(system, configure, 
     assert outcomes(system, task) == ["lost", "succeeded"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_job_whose_timeout_passed_while_the_beat_restarted_counts_as_lost(system):
     web2 = join(system)
     task = start_job(system, web2, timeout=20)
@@ -184,7 +184,7 @@ def test_another_worker_of_the_queue_repeats_a_job_without_delay(system, other_h
     assert outcomes(system, task, within=5) == ["lost", "succeeded"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("returns", [True, False])
 def test_two_machines_that_were_cut_off_together_get_time_to_return_together(system, returns):
     web2, web3 = join(system, "web2", ("shared",)), join(system, "web3", ("shared",))

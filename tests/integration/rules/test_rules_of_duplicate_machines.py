@@ -42,7 +42,7 @@ def test_one_host_after_another_opens_no_incident(system, first, event):
     assert incidents(system) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_restart_of_both_hosts_is_no_recovery(system, first):
     second = start_host(system, 2)
     system.run_for(75, step=3)
@@ -56,7 +56,7 @@ def test_a_restart_of_both_hosts_is_no_recovery(system, first):
     assert [(each["closed_at"], each["reopened"]) for each in incidents(system)] == [(None, 0)]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_incident_closes_if_both_hosts_stay_off(system, first):
     second = start_host(system, 2)
     system.run_until(lambda: incidents(system), within=12, step=3)

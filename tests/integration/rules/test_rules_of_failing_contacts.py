@@ -76,7 +76,7 @@ def test_the_default_contacts_hear_once_of_an_address_that_bounces(system, box, 
     assert len(box.mails) == len(sink.posts) == 1
 
 
-@thorough
+@pytest.mark.slow
 def test_a_contact_that_keeps_refusing_is_reported_after_15_minutes_and_recovers_with_its_delivery(system, box):
     box.refused = {LEFT: BUSY}
     fail(system)
@@ -134,7 +134,7 @@ def test_the_next_delivery_does_not_hide_a_lost_alert(system, box):
     assert subjects(box) == [f"punctual.contact.email.{LEFT} has a problem"]
 
 
-@thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["corrected", "deleted", "a day"])
 def test_a_problem_without_a_later_delivery_ends_without_a_recovery(system, box, ending):
     task = fail(system, email=[LEFT], remind_after=0)
@@ -165,7 +165,7 @@ def test_a_default_contact_does_not_hear_of_itself_and_its_report_causes_no_othe
     assert [each["task_name"] for each in problems(system)] == [f"punctual.contact.email.{LEFT}"]
 
 
-@thorough
+@pytest.mark.slow
 def test_the_reminder_leaves_out_the_failing_contact(system, box, configure):
     configure(PUNCTUAL_NOTIFY_EMAIL=f"{OPS},{LEFT}")
     for name in ("first", "second"):
@@ -242,7 +242,7 @@ def test_the_reports_of_contacts_delay_no_alert(system, box, sink, configure):
     system.run_until(lambda: "second failed" in str(sink.posts), within=15, step=3)
 
 
-@thorough
+@pytest.mark.slow
 def test_the_report_waits_for_the_error_of_an_attempt_that_is_under_way(system, box):
     box.refused = {LEFT: BUSY}
     fail(system)

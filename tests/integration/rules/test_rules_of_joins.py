@@ -60,6 +60,7 @@ def accepted(system, ready):
 # An input that is due after its wait
 
 
+@slow
 @on_shards
 def test_a_wait_waits_for_a_later_input_and_its_timeout_counts_from_there(system):
     tasks = join(system, "0 5 * * *")
@@ -170,6 +171,7 @@ def load_hours(system, broken_hours, failing="import"):
     system.broken = set()
 
 
+@slow
 @pytest.mark.parametrize(("fields", "expected"), [(ALL, "failed"), pytest.param({}, "succeeded", marks=thorough)])
 def test_a_failed_hour_stops_the_report_until_its_retry_only_with_the_policy_all(system, browser, fields, expected):
     hourly = job(system, "import", cron("0 * * * *"), **fields)
@@ -204,7 +206,7 @@ def test_each_hour_must_pass_the_whole_chain_even_after_a_retry_with_other_argum
     assert states(system, ready) == ["succeeded"]
 
 
-@thorough
+@slow
 def test_skipped_hours_failed_trials_and_the_previous_period_are_no_obstacle(system):
     hourly = job(system, "import", cron("0 * * * *"), **ALL)
     ready = wait(system, "import", schedule=cron("0 14,18 * * *"))

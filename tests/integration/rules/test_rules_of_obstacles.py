@@ -119,6 +119,7 @@ def test_a_worker_without_an_offer_fits_every_task(system):
     assert blocked(system) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("system_settings", [connected_app.SETTINGS])
 def test_only_the_announcements_of_an_app_give_its_tasks_obstacles(system, system_settings):
     wrong = payroll(system, name="wrong", target="shop.note")

@@ -97,7 +97,7 @@ def test_silence_counts_only_from_the_end_of_the_outage(system):
     system.run_until(lambda: system.runs(task)[0]["state"] != "running", within=3)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_schedule_of_an_app_gets_time_to_report_after_an_outage(system):
     system.add_app()
     app_entries.sync(system.client, app_entries.entry("report"))
@@ -137,7 +137,7 @@ def test_the_time_between_stalls_counts_as_silence(system, age, period):
     assert stall_until(system, lambda: has_ended_attempt(system, task), contact=10, periods=5) == period
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_time_before_the_last_heartbeat_does_not_count_after_a_long_outage(system):
     task = start_long_run(system, timeout=3600)
     assert stall_until(system, lambda: has_ended_attempt(system, task), contact=10, periods=5) is None
@@ -156,14 +156,14 @@ def test_an_overrun_attempt_ends_despite_repeated_stalls(system):
     assert system.runs(task)[0]["error"]["type"] == "TimeoutOverrun"
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_silent_app_is_reported_despite_repeated_stalls(system):
     system.add_app()
     app_entries.sync(system.client, app_entries.entry("report"))
     assert stall_until(system, lambda: ("paused", None) in causes(system), contact=20, periods=8)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_an_absent_machine_is_reported_despite_repeated_stalls(system):
     with db.transaction() as session:
         session.execute(text("INSERT INTO machines (name) VALUES ('web2')"))

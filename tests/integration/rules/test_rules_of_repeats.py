@@ -116,7 +116,7 @@ def test_a_repeat_is_on_time_links_to_its_cause_and_passes_its_date_on(chain, sy
     assert f"/runs/{chain.run['caused_by']}" in browser.get(f"/runs/{repeat['id']}").text
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("is_old", [False, True])
 def test_a_repeat_names_its_run_and_is_found_after_any_number_of_runs(system, browser, is_old):
     task = system.create(target="debug.fail", schedule={"type": "manual"})

@@ -303,7 +303,7 @@ def test_runs_that_send_a_failing_call_and_then_crash_are_notified_once(system, 
     assert "Celery call" not in events(sink)[0]["text"]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_next_crash_is_notified_once_only_calls_have_failed_for_a_while(system, sink):
     task = system.create(schedule=MANUAL)
     for scene in (failed_call, failed_run, failed_call, failed_run, failed_call, failed_call, failed_call, failed_run):
@@ -356,7 +356,7 @@ def test_a_success_after_a_held_crash_closes_the_incident_of_an_earlier_call(sys
     assert (told(sink), len(alerts(sink, "incident.closed"))) == (["failed_call"], 1)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_crashes_of_earlier_runs_between_failed_calls_are_notified_once(system, sink):
     task = system.create(schedule=MANUAL, overlap="allow", timeout=3600)
     for seconds in (40, 80, 120):

@@ -88,7 +88,7 @@ def test_a_schedule_moves_beside_an_ordinary_beat_with_another_one(shop):
     assert shop.task("index")["labels"]["owner"] == FIRST
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, 2])
 def test_two_schedules_are_synced_side_by_side_and_roll_back_separately(shop):
     Follower(shop, result_expires=60)

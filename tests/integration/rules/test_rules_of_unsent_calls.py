@@ -287,7 +287,7 @@ def follow_again(shop):
     return process
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_a_slot_stays_due_while_an_ordinary_beat_crashes_at_each_start(shop):
     shop.add("daily", AT_60)
