@@ -278,8 +278,8 @@ _REOPEN_MINUTES = text("""
 
 _DELETE_FUTURE_MINUTES = text("DELETE FROM rollups WHERE start > :now")
 
-# Create the minutes that have runs or may still get some, except those that would be deleted anyway. Begin at the last
-# computed one, because `reopen` may have created a later one while no beat was running.
+# Create the minutes within RETENTION that have runs or may still get some. Begin at the last computed minute, because
+# `reopen` may have created a later one while no beat was running.
 _CREATE_MINUTES = text("""
     WITH RECURSIVE minutes (start) AS (
         SELECT greatest(
