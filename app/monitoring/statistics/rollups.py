@@ -279,11 +279,16 @@ _REOPEN_MINUTES = text("""
 _DELETE_FUTURE_MINUTES = text("DELETE FROM rollups WHERE start > :now")
 
 # Create the minutes within RETENTION that have runs or may still get some. Begin at the last computed minute, because
-# `reopen` may have created a later one while no beat was running.
+# `reopen` may have created a later one while no beat was running. A new database has only the minute of its creation.
+# Leave out the existing minutes, because ON CONFLICT waits for a transaction that is reopening one.
 _CREATE_MINUTES = text("""
     WITH RECURSIVE minutes (start) AS (
         SELECT greatest(
-            coalesce((SELECT max(start) FROM rollups WHERE computed_at IS NOT NULL), date_trunc('minute', :now)),
+            coalesce(
+                (SELECT max(start) FROM rollups WHERE computed_at IS NOT NULL),
+                (SELECT min(start) FROM rollups),
+                date_trunc('minute', :now)
+            ),
             date_trunc('minute', :now - CAST(:retention AS interval))
         )
         UNION ALL
@@ -295,7 +300,8 @@ _CREATE_MINUTES = text("""
         WHERE start + interval '1 minute' <= :now
     )
     INSERT INTO rollups (start)
-    SELECT start FROM minutes LIMIT :limit
+    SELECT start FROM (SELECT start FROM minutes LIMIT :limit) AS batch
+    WHERE NOT EXISTS (SELECT FROM rollups WHERE rollups.start = batch.start)
     ON CONFLICT (start) DO NOTHING
 """).bindparams(retention=RETENTION, min_closing_age=MIN_CLOSING_AGE)
 

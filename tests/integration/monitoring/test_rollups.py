@@ -246,6 +246,16 @@ def test_a_slot_that_is_caught_up_first_hides_no_earlier_run_of_the_outage():
     assert punctuality(6 * HOUR).states["succeeded"] == 2
 
 
+def test_runs_before_the_first_beat_of_a_new_database_are_counted():
+    with db.transaction() as session:  # as the first migration does
+        session.execute(insert(Rollup).values(start=minute_of(NOW - HOUR)))
+    manual, retried = past_run(NOW - 30 * MINUTE), past_run(NOW - 10 * MINUTE)
+    add([manual, retried])
+    ask(rollups.reopen, [retried["scheduled_for"]])
+    compute_rollups()
+    assert punctuality().states["succeeded"] == 2
+
+
 def test_after_years_without_any_beat_one_turn_computes_the_minutes_with_runs():
     compute_rollups(NOW - timedelta(days=1_000))
     add([past_run(NOW - timedelta(days=days)) for days in (1, 2, 2)])
