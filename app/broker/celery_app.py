@@ -15,7 +15,7 @@ from celery import Celery
 from celery.app.amqp import AMQP, Queues
 from celery.exceptions import Retry
 from kombu import Connection, Exchange, Queue
-from kombu.transport.redis import GlobalKeyPrefixMixin
+from kombu.transport.redis import PRIORITY_STEPS, GlobalKeyPrefixMixin
 
 import punctual
 from app import settings
@@ -39,6 +39,9 @@ If a worker dies, chores resend its runs within seconds. Its ordinary Celery cal
 
 REDIS_PRIORITIES = (0, 5)
 """The priorities that have a list of their own on Redis."""
+
+REDIS_CALL_PRIORITIES = sorted({*REDIS_PRIORITIES, *PRIORITY_STEPS})
+"""The same for CALLS_QUEUE. Other apps put their calls into the lists of kombu's default."""
 
 UNPREFIXED_COMMANDS = ("EXISTS", "HSCAN", "LRANGE", "LREM")
 """The commands of Redis that we use, and to whose key kombu does not add its `global_keyprefix`."""

@@ -139,6 +139,8 @@ def _total_depth(connection: Connection, name: str) -> int | None:
 def _depth(connection: Connection, name: str) -> int | None:
     try:
         with channel_of(connection) as channel:
+            if name == CALLS_QUEUE and not celery_app.is_amqp():
+                channel.priority_steps = celery_app.REDIS_CALL_PRIORITIES
             return int(channel.queue_declare(queue_names.on_broker(name), passive=True).message_count)
     except AccessRefused:
         _log_refusal(name)

@@ -6,12 +6,13 @@ from datetime import UTC, datetime
 from uuid import UUID, uuid4
 
 import pytest
+from celery import Celery
 from celery.exceptions import Reject
 from sqlalchemy import func, select
-from support.stores import ROOT
+from support.stores import GIVEN, ROOT
 
 from app import db
-from app.broker import celery_app
+from app.broker import celery_app, connections
 from app.messages import RECORD_FAILURE, RECORD_SUCCESS
 from app.models import AuditEntry, Run, SavedResponse, Target, Task
 from punctual.celery.shared.reports import REPORT
@@ -186,3 +187,14 @@ def test_the_audit_log_names_the_app_that_sent_a_call(task):
         *_, paused = session.query(AuditEntry).order_by(AuditEntry.id).all()
     assert (paused.actor, paused.via, paused.action) == ("celery", "celery", "pause")
     assert paused.after == {"state": "paused", "note": "why"}
+
+
+def test_the_depth_on_redis_counts_the_calls_of_every_priority(redis_client, configure, monkeypatch):
+    configure(BROKER_URL=GIVEN["REDIS_URL"])
+    own = celery_app.transport_options_for(GIVEN["REDIS_URL"])
+    monkeypatch.setattr(celery_app, "celery_app", Celery(broker=GIVEN["REDIS_URL"], set_as_current=False))
+    celery_app.celery_app.conf.broker_transport_options = own
+    with Celery(broker=GIVEN["REDIS_URL"], set_as_current=False) as other:
+        for priority in range(10):
+            other.send_task("punctual.run_task", kwargs={"task": "report"}, queue="punctual", priority=priority)
+    assert connections.depth("punctual") == 10

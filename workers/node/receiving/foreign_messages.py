@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 from kombu.exceptions import ContentDisallowed, DecodeError
-from kombu.transport.redis import PRIORITY_STEPS
 
 from app import messages
 from app.broker import celery_app, queue_names
@@ -130,8 +129,8 @@ class ForeignMessages:
         return False
 
     def choose_lists(self, channel: Any) -> None:
-        """Choose the lists that a channel of Redis reads. Other apps put their calls into those of kombu's default."""
-        channel.priority_steps = sorted({*celery_app.REDIS_PRIORITIES, *PRIORITY_STEPS})
+        """Choose the lists that a channel of Redis reads."""
+        channel.priority_steps = celery_app.REDIS_CALL_PRIORITIES
         channel._q_for_pri = partial(self._list_name, partial(type(channel)._q_for_pri, channel))  # noqa: SLF001
 
     def _list_name(self, original: Callable[[str, int], str], queue: str, priority: int) -> str:
